@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use fleetune_shared::format_duration;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::members::{MemberId, MemberView, MembersView};
-use crate::v1;
 
 /// Free space below which a coordinator stores no file and accepts no job.
 pub const FREE_BYTES_MIN: u64 = 64 << 20;
@@ -24,27 +23,26 @@ pub fn clock_difference(ahead_ms: i64) -> Option<String> {
 }
 
 /// Cause of a problem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(into = "&str")]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
     Silent,
     Disk,
     Clock,
     /// It lacks much of the log.
     Behind,
-    /// Another member is newer.
+    /// It has another protocol number.
     Version,
     /// Its log contradicts the leader's.
     Forked,
-    /// A cause that another version has reported.
+    /// A cause without a kind of its own, such as a rollback.
     Other,
     /// Its disk has little space left, but enough to work.
     Filling,
 }
 
 impl ProblemKind {
-    /// All kinds that this version reports.
+    /// Kinds that the metrics list.
     pub const ALL: &[Self] = &[
         Self::Silent,
         Self::Disk,
@@ -55,7 +53,7 @@ impl ProblemKind {
         Self::Filling,
     ];
 
-    /// Returns the name in JSON, gRPC and metrics.
+    /// Returns the name in JSON and metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -91,15 +89,8 @@ impl ProblemKind {
     }
 }
 
-impl From<ProblemKind> for &str {
-    fn from(kind: ProblemKind) -> Self {
-        kind.as_str()
-    }
-}
-
 /// Problem of one coordinator. It displays as its message.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub kind: ProblemKind,
     /// Clause about the member, such as "its disk has only 40 MiB left".
@@ -122,9 +113,8 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Verdict on one coordinator. A silent one, and one of version 0.3.0, have no figures.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
+/// Verdict on one coordinator. A silent one has no figures.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberHealth {
     pub disk_bytes_free: Option<u64>,
     /// Its clock minus the median of the members' clocks.
@@ -133,13 +123,13 @@ pub struct MemberHealth {
 }
 
 /// The coordinators with their verdicts. In JSON, each member has the fields of its verdict.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "FleetJson", into = "FleetJson")]
 pub struct FleetHealth {
     pub view: MembersView,
     pub verdicts: BTreeMap<MemberId, MemberHealth>,
-    /// Median of the members' clocks; `None` from version 0.3.0, which judges no disks and clocks.
-    pub clock_ms: Option<u64>,
+    /// Median of the members' clocks, in milliseconds since the Unix epoch. JSON lacks it.
+    pub clock_ms: u64,
 }
 
 impl FleetHealth {
@@ -165,68 +155,49 @@ impl FleetHealth {
     }
 }
 
-/// Takes the verdicts from [`MemberView::problem`], which is all that version 0.3.0 says.
+/// Returns the verdicts before any report counts: they only name the silent members.
 impl From<MembersView> for FleetHealth {
     fn from(view: MembersView) -> Self {
         let verdict = |member: &MemberView| {
-            let problem = match (member.reachable, member.problem.as_deref()) {
-                (false, why) => Some((ProblemKind::Silent, why.unwrap_or("it is unreachable"))),
-                (true, why) => why.map(|why| (ProblemKind::Disk, why)),
-            };
-            let problems = Vec::from_iter(problem.map(|(kind, why)| Problem::new(kind, why, true)));
+            let why = member.problem.as_deref().unwrap_or("it is unreachable");
+            let silence = (!member.reachable).then(|| Problem::new(ProblemKind::Silent, why, true));
+            let problems = Vec::from_iter(silence);
             (member.id, MemberHealth { problems, ..MemberHealth::default() })
         };
-        Self { verdicts: view.members.iter().map(verdict).collect(), view, clock_ms: None }
+        Self { verdicts: view.members.iter().map(verdict).collect(), view, clock_ms: 0 }
     }
 }
 
-impl Serialize for FleetHealth {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Member<'a> {
-            #[serde(flatten)]
-            view: &'a MemberView,
-            #[serde(flatten)]
-            health: &'a MemberHealth,
-        }
-        let members: Vec<_> =
-            self.members().map(|(view, health)| Member { view, health }).collect();
-        let mut json = serde_json::json!(self.view);
-        json["members"] = serde_json::json!(members);
-        json.serialize(to)
+#[derive(Serialize, Deserialize)]
+struct FleetJson {
+    cluster: String,
+    members: Vec<MemberJson>,
+    blobs_under_replicated: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberJson {
+    #[serde(flatten)]
+    view: MemberView,
+    #[serde(flatten)]
+    health: MemberHealth,
+}
+
+impl From<FleetHealth> for FleetJson {
+    fn from(FleetHealth { view, mut verdicts, .. }: FleetHealth) -> Self {
+        let MembersView { cluster, members, blobs_under_replicated } = view;
+        let judged =
+            |view: MemberView| Some(MemberJson { health: verdicts.remove(&view.id)?, view });
+        let members = members.into_iter().filter_map(judged).collect();
+        Self { cluster, members, blobs_under_replicated }
     }
 }
 
-impl From<FleetHealth> for v1::MembersReply {
-    fn from(fleet: FleetHealth) -> Self {
-        let problem = |Problem { kind, message, disables }| v1::MemberProblem {
-            kind: kind.as_str().into(),
-            message,
-            disables,
-        };
-        let verdict =
-            |(MemberId(id), MemberHealth { disk_bytes_free, clock_ahead_ms, problems })| {
-                let problems = problems.into_iter().map(problem).collect();
-                v1::MemberHealth { id, disk_bytes_free, clock_ahead_ms, problems }
-            };
-        let verdicts = fleet.verdicts.into_iter().map(verdict).collect();
-        Self { verdicts, clock_ms: fleet.clock_ms, ..fleet.view.into() }
-    }
-}
-
-impl From<v1::MembersReply> for FleetHealth {
-    fn from(reply: v1::MembersReply) -> Self {
-        let problem = |v1::MemberProblem { kind, message, disables }| {
-            let known = ProblemKind::ALL.iter().find(|it| it.as_str() == kind);
-            Problem::new(known.copied().unwrap_or(ProblemKind::Other), &message, disables)
-        };
-        let verdict = |v1::MemberHealth { id, disk_bytes_free, clock_ahead_ms, problems }| {
-            let problems = problems.into_iter().map(problem).collect();
-            (MemberId(id), MemberHealth { disk_bytes_free, clock_ahead_ms, problems })
-        };
-        let mut fleet =
-            Self { clock_ms: reply.clock_ms, ..MembersView::from(reply.clone()).into() };
-        fleet.verdicts.extend(reply.verdicts.into_iter().map(verdict));
-        fleet
+impl From<FleetJson> for FleetHealth {
+    fn from(FleetJson { cluster, members, blobs_under_replicated }: FleetJson) -> Self {
+        let split = |MemberJson { view, health }: MemberJson| ((view.id, health), view);
+        let (verdicts, members) = members.into_iter().map(split).unzip();
+        let view = MembersView { cluster, members, blobs_under_replicated };
+        Self { view, verdicts, clock_ms: 0 }
     }
 }

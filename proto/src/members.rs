@@ -1,8 +1,6 @@
 //! Coordinators of a fleet, as users see them.
 
-use serde::Serialize;
-
-use crate::v1;
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Header of gRPC replies with the URLs of all coordinators, separated by commas, the leader's
 /// first. A single coordinator sends none.
@@ -33,8 +31,14 @@ impl Serialize for MemberId {
     }
 }
 
+impl<'de> Deserialize<'de> for MemberId {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(de::Error::custom)
+    }
+}
+
 /// Role of a coordinator in raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     Leader,
@@ -57,7 +61,7 @@ impl MemberRole {
 }
 
 /// One coordinator.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberView {
     pub id: MemberId,
     /// URL; empty for a single coordinator that listens on all networks.
@@ -120,43 +124,5 @@ impl MembersView {
         let is_fit = |it: &&MemberView| it.role == MemberRole::Follower && it.problem.is_none();
         let need = |it: &&MemberView| (it.blobs_missing.unwrap_or(u64::MAX), it.lag);
         self.members.iter().filter(|it| it.reachable).filter(is_fit).min_by_key(need)
-    }
-}
-
-impl From<MembersView> for v1::MembersReply {
-    fn from(view: MembersView) -> Self {
-        let member = |member: MemberView| {
-            let MemberView { id, address, version, role, reachable, lag, blobs_missing, problem } =
-                member;
-            let role = match role {
-                MemberRole::Leader => v1::MemberRole::Leader,
-                MemberRole::Follower => v1::MemberRole::Follower,
-                MemberRole::Learner => v1::MemberRole::Learner,
-            };
-            let (id, role) = (id.0, role.into());
-            v1::Member { id, address, version, role, reachable, lag, blobs_missing, problem }
-        };
-        let MembersView { cluster, members, blobs_under_replicated } = view;
-        let members = members.into_iter().map(member).collect();
-        Self { cluster, members, blobs_under_replicated, ..Self::default() }
-    }
-}
-
-impl From<v1::MembersReply> for MembersView {
-    fn from(reply: v1::MembersReply) -> Self {
-        let member = |member: v1::Member| {
-            let role = match member.role() {
-                v1::MemberRole::Leader => MemberRole::Leader,
-                v1::MemberRole::Follower => MemberRole::Follower,
-                // A role of a later version is not counted as a voter.
-                v1::MemberRole::Learner | v1::MemberRole::Unspecified => MemberRole::Learner,
-            };
-            let v1::Member { id, address, version, reachable, lag, blobs_missing, problem, .. } =
-                member;
-            let id = MemberId(id);
-            MemberView { id, address, version, role, reachable, lag, blobs_missing, problem }
-        };
-        let v1::MembersReply { cluster, members, blobs_under_replicated, .. } = reply;
-        Self { cluster, members: members.into_iter().map(member).collect(), blobs_under_replicated }
     }
 }

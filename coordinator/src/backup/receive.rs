@@ -5,6 +5,7 @@ use std::path::Path;
 
 use fleetune_proto::blob::read_hash;
 use fleetune_proto::client::BackupParts;
+use fleetune_proto::routes::messages::CompleteBackup;
 use fleetune_proto::v1::{self, backup_part::Part};
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::{ByteSize, JobId};
@@ -85,7 +86,7 @@ async fn receive(
     store: &mut Store,
     report: &mut BackupReport,
     on_progress: &mut impl FnMut(BackupProgress),
-) -> Result<v1::CompleteBackup, BackupError> {
+) -> Result<CompleteBackup, BackupError> {
     let Part::Start(start) = parts.next().await? else { return Err(out_of_order()) };
     store.claim(&start)?;
     let mut index =
@@ -135,7 +136,7 @@ async fn receive(
     (report.taken_ms, report.jobs) = (start.taken_ms, start.jobs);
     (report.files, report.bytes) = (sizes.len(), ByteSize(sizes.values().sum()));
     report.missing = MissingFiles { files: lost, jobs };
-    Ok(v1::CompleteBackup { cluster: start.cluster, taken_ms: start.taken_ms })
+    Ok(CompleteBackup { cluster: start.cluster, taken_ms: start.taken_ms })
 }
 
 fn out_of_order() -> BackupError {

@@ -37,7 +37,7 @@ pub(super) fn judge(
     let is_date_agreed = agreeing > view.members.len() / 2;
 
     let mut fleet = FleetHealth::from(view);
-    fleet.clock_ms = Some(now_ms.saturating_add_signed(median));
+    fleet.clock_ms = now_ms.saturating_add_signed(median);
     for member in &mut fleet.view.members {
         let verdict = fleet.verdicts.entry(member.id).or_default();
         // Such a member ends itself, and starting it again is no remedy.
@@ -147,7 +147,8 @@ mod tests {
             &BTreeSet::new(),
             0,
         );
-        assert_eq!(FleetHealth::from(v1::MembersReply::from(fleet.clone())), fleet);
+        let read: FleetHealth = serde_json::from_value(serde_json::json!(fleet)).unwrap();
+        assert_eq!(FleetHealth { clock_ms: fleet.clock_ms, ..read }, fleet);
         fleet
     }
 

@@ -5,7 +5,7 @@
 //! the request's body, so handlers check it with [`Caller`](crate::requests::Caller).
 
 use fleetune_proto::routes::RULES;
-use fleetune_proto::routes::rule::{Open, PAUSE, READ_JOB, Rule, allow, change, read};
+use fleetune_proto::routes::rule::{Open, PAUSE, READ_JOB, Rule, allow};
 use fleetune_shared::Role::{Admin, Submitter, Viewer};
 
 const MEMBERS: Rule = allow(Open::Members, "act as a coordinator");
@@ -26,8 +26,6 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         // The handler has it audited.
         "Backups/Take" => allow(Open::Users(Admin), "back up"),
-        "BackupTimes/Record" => allow(Open::Users(Admin), "record backups"),
-        "BackupTimes/Latest" => read("see the time of the last backup"),
 
         "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
             allow(Open::AgentsAnd(Submitter), "upload files")
@@ -37,14 +35,9 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         }
         "Downloads/Turn" => allow(Open::Agents, "download base models"),
 
-        "Cluster/Members" => read("list coordinators").without_leader(),
-        "Cluster/RemoveMember" => change(Admin, "remove coordinator", "remove coordinators"),
-        "Cluster/TransferLeadership" => change(Admin, "transfer leadership", "change the leader"),
-        "Cluster/CreateMemberToken" => change(Admin, "create coordinator token", "create tokens"),
         "Cluster/Join" => allow(Open::All, "join"),
         "Peers/Link" | "Peers/SnapshotOffset" | "Peers/PutSnapshot" | "Peers/Announce" => MEMBERS,
 
-        "Storage/Scrub" => change(Admin, "scrub", "scrub files"),
         "Replication/Hold" | "Replication/Find" | "Replication/Missing" => MEMBERS,
         "Replication/Read" | "Replication/ReadOutboard" => MEMBERS,
         "Replication/Release" | "Replication/Sweep" | "Replication/ScrubMember" => MEMBERS,

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::v1::{self, backup_times_server, backups_server};
+use fleetune_proto::routes;
+use fleetune_proto::routes::messages::{CompleteBackup, LastBackup};
+use fleetune_proto::v1::{self, backups_server};
 use fleetune_scheduler::state::{Command, State};
 use tonic::{Status, Streaming};
 
 use super::Stream;
+use super::json_routes::JsonRoutes;
 use super::service::{Call, Reply, service};
 use crate::backup::{Holdings, send_backup};
 use crate::coordinator::Coordinator;
@@ -34,28 +37,21 @@ impl Backups {
     }
 }
 
-service!(backup_times_server::BackupTimes for Backups {
-    record(v1::CompleteBackup) -> v1::BackupTime;
-    latest(v1::LatestBackupRequest) -> v1::BackupTime;
-});
-
-impl Backups {
-    async fn record(&self, call: Call<v1::CompleteBackup>) -> Reply<v1::BackupTime> {
-        let v1::CompleteBackup { cluster, taken_ms } = call.request;
-        if cluster != self.0.cluster {
-            return Err(Error::Invalid("the backup is of another fleet".into()));
-        }
-        let clock = Command::Clock { now_ms: self.0.clock.now_ms() };
-        self.0.propose_entry(&self.0.entry(clock).with_backup(taken_ms)).await?;
-        Ok(time(&self.0))
-    }
-
-    async fn latest(&self, _: Call<v1::LatestBackupRequest>) -> Reply<v1::BackupTime> {
-        self.0.read_consistent(time).await
-    }
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server.unary(routes::RECORD_BACKUP, record).unary(routes::GET_LAST_BACKUP, latest)
 }
 
-fn time(coordinator: &Coordinator) -> v1::BackupTime {
-    let taken_ms = coordinator.state(State::backup_ms);
-    v1::BackupTime { taken_ms }
+async fn record(coordinator: Arc<Coordinator>, call: Call<CompleteBackup>) -> Reply<()> {
+    let CompleteBackup { cluster, taken_ms } = call.request;
+    if cluster != coordinator.cluster {
+        return Err(Error::Invalid("the backup is of another fleet".into()));
+    }
+    let clock = Command::Clock { now_ms: coordinator.clock.now_ms() };
+    coordinator.propose_entry(&coordinator.entry(clock).with_backup(taken_ms)).await?;
+    Ok(())
+}
+
+async fn latest(coordinator: Arc<Coordinator>, _: Call<()>) -> Reply<LastBackup> {
+    let taken_ms = coordinator.read_consistent(|it| it.state(State::backup_ms)).await?;
+    Ok(taken_ms.map_or(LastBackup::Never, |taken_ms| LastBackup::At { taken_ms }))
 }

@@ -25,6 +25,7 @@ mod judges;
 mod logins;
 mod loop_jobs;
 pub(crate) mod loops;
+mod members;
 mod peers;
 mod pipelines;
 mod registry;
@@ -32,6 +33,7 @@ mod removal;
 mod replication;
 mod reports;
 mod resent;
+mod scrub;
 mod service;
 mod serving;
 mod streams;
@@ -46,7 +48,6 @@ use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::agent_sites_server::AgentSitesServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
-use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
@@ -57,7 +58,6 @@ use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
-use fleetune_proto::v1::storage_server::StorageServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -91,10 +91,11 @@ const ANSWERS_WAITING_MAX: usize = 64;
 
 /// Adds the handlers of all routes in `fleetune_proto::routes`.
 fn client_routes(server: JsonRoutes) -> JsonRoutes {
-    let modules: [fn(JsonRoutes) -> JsonRoutes; 17] = [
+    let modules: [fn(JsonRoutes) -> JsonRoutes; 20] = [
         accounting::add,
         admission::add,
         autoscalers::add,
+        backups::add,
         bookings::add,
         compare::add,
         disk_use::add,
@@ -105,9 +106,11 @@ fn client_routes(server: JsonRoutes) -> JsonRoutes {
         jobs::add,
         logins::add,
         loop_jobs::add,
+        members::add,
         pipelines::add,
         registry::add,
         removal::add,
+        scrub::add,
         sweeps::add,
     ];
     modules.into_iter().fold(server, |server, add| add(server))
@@ -145,11 +148,9 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
         .add_service(AgentSitesServer::new(agent_sites::AgentSites(Arc::clone(&coordinator))))
-        .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(peers)
         .add_service(copies)
-        .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
         .add_service(blobs)
         .add_service(DownloadsServer::new(downloads::Downloads(Arc::clone(&coordinator))))

@@ -1,11 +1,15 @@
-//! Requests of other members for blobs and files, and the admin's request for a scrub.
+//! Requests of other members for blobs and files.
 
 use std::sync::Arc;
 
 use fleetune_proto::blob::{ChunkStream, read_hash};
-use fleetune_proto::v1::{self, replication_server, storage_server};
+use fleetune_proto::convert::json::to_json;
+use fleetune_proto::routes::messages::ScrubProgress;
+use fleetune_proto::v1::{self, replication_server};
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
 use super::service::{Call, Reply, service};
 use super::{ANSWERS_WAITING_MAX, Stream};
@@ -33,16 +37,6 @@ impl Replication {
     }
 }
 
-service!(storage_server::Storage for Replication {
-    scrub(v1::ScrubRequest) -> Stream<v1::ScrubProgress> as ScrubStream;
-});
-
-impl Replication {
-    async fn scrub(&self, _: Call<v1::ScrubRequest>) -> Reply<Stream<v1::ScrubProgress>> {
-        Ok(self.stream(|coordinator, sender| async move { coordinator.scrub_all(sender).await }))
-    }
-}
-
 service!(replication_server::Replication for Replication {
     hold(v1::HoldRequest) -> v1::HoldReply;
     find(v1::BlobList) -> v1::FindReply;
@@ -51,7 +45,7 @@ service!(replication_server::Replication for Replication {
     missing(v1::MissingRequest) -> v1::BlobList;
     release(v1::BlobList) -> v1::BlobList;
     sweep(v1::SweepBlobsRequest) -> v1::SweepBlobsReply;
-    scrub_member(v1::ScrubRequest) -> Stream<v1::ScrubProgress> as ScrubMemberStream;
+    scrub_member(v1::ScrubRequest) -> BoxStream<v1::Json> as ScrubMemberStream;
     watch_files(v1::WatchFilesRequest) -> Stream<v1::FileNames> as WatchFilesStream;
     read_files(v1::ReadFilesRequest) -> v1::ReadFilesReply;
     merge_file(v1::FileSection) -> v1::FileSection;
@@ -101,10 +95,13 @@ impl Replication {
         Ok(v1::SweepBlobsReply {})
     }
 
-    async fn scrub_member(&self, _: Call<v1::ScrubRequest>) -> Reply<Stream<v1::ScrubProgress>> {
-        Ok(self.stream(|coordinator, sender| async move {
-            coordinator.scrub_now(v1::ScrubProgress::default(), sender).await;
-        }))
+    async fn scrub_member(&self, _: Call<v1::ScrubRequest>) -> Reply<BoxStream<v1::Json>> {
+        let progress: Stream<ScrubProgress> = self.stream(|coordinator, sender| async move {
+            coordinator.scrub_now(ScrubProgress::default(), sender).await;
+        });
+        let replies: BoxStream<v1::Json> =
+            Box::pin(progress.map(|next| next.map(|progress| to_json(&progress))));
+        Ok(replies)
     }
 
     async fn watch_files(&self, _: Call<v1::WatchFilesRequest>) -> Reply<Stream<v1::FileNames>> {

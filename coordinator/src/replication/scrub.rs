@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_blobs::{AtomicFile, BlobError, Scrub, StoredError};
-use fleetune_proto::v1::{self, ScrubProgress};
+use fleetune_proto::convert::json::from_json;
+use fleetune_proto::routes::messages::ScrubProgress;
+use fleetune_proto::v1;
 use fleetune_scheduler::state::Job;
 use fleetune_shared::BlobHash;
 use nix::errno::Errno;
@@ -150,6 +152,7 @@ impl Coordinator {
             while !progress.done {
                 let next = member.wait(Duration::MAX, stream.message()).await?;
                 let next = next.ok_or_else(|| Status::unavailable("it has stopped"))?;
+                let next: ScrubProgress = from_json(&next).map_err(Error::from)?;
                 progress = ScrubProgress {
                     member: progress.member,
                     address: progress.address.clone(),

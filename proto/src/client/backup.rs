@@ -3,7 +3,8 @@
 use tonic::{Status, Streaming};
 
 use super::{Client, ClientError};
-use crate::v1::backup_times_client::BackupTimesClient;
+use crate::routes;
+use crate::routes::messages::{CompleteBackup, LastBackup};
 use crate::v1::backups_client::BackupsClient;
 use crate::v1::{self, backup_part::Part};
 
@@ -14,36 +15,21 @@ pub struct BackupParts {
     address: String,
 }
 
-/// A fleet's knowledge of its last complete backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LastBackup {
-    /// None was recorded since the fleet was founded, upgraded, restored or recovered.
-    Never,
-    /// It has the state of this time, by the leader's clock.
-    At { taken_ms: u64 },
-}
-
 impl Client {
     /// Returns the time of the last complete backup. Every role may ask.
     ///
     /// # Errors
     /// Any [`ClientError`].
     pub async fn last_backup(&self) -> Result<LastBackup, ClientError> {
-        let send = || async {
-            BackupTimesClient::new(self.transport()).latest(v1::LatestBackupRequest {}).await
-        };
-        let taken_ms = self.call_with_retry(send).await?.taken_ms;
-        Ok(taken_ms.map_or(LastBackup::Never, |taken_ms| LastBackup::At { taken_ms }))
+        self.ask(routes::GET_LAST_BACKUP, &()).await
     }
 
     /// Tells the fleet that a backup is stored in full.
     ///
     /// # Errors
     /// Any [`ClientError`].
-    pub async fn record_backup(&self, backup: &v1::CompleteBackup) -> Result<(), ClientError> {
-        let send =
-            || async { BackupTimesClient::new(self.transport()).record(backup.clone()).await };
-        self.call_with_retry(send).await.map(drop)
+    pub async fn record_backup(&self, backup: &CompleteBackup) -> Result<(), ClientError> {
+        self.ask(routes::RECORD_BACKUP, backup).await
     }
 
     /// Begins a backup for a folder that has these holdings.
@@ -71,10 +57,7 @@ impl BackupParts {
     pub async fn next(&mut self) -> Result<Part, ClientError> {
         let status = match self.parts.message().await {
             Ok(Some(v1::BackupPart { part: Some(part) })) => return Ok(part),
-            // A part of a later version.
-            Ok(Some(_)) => Status::failed_precondition(
-                "the backup has a part that this version cannot store; use the coordinator's version",
-            ),
+            Ok(Some(_)) => Status::internal("a part of the backup is empty"),
             Ok(None) => Status::unavailable("the backup was interrupted"),
             Err(status) => status,
         };

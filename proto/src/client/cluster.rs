@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use super::access::invalid;
-use super::{Client, ClientError, Transport};
+use super::{Client, ClientError};
 use crate::health::FleetHealth;
 use crate::members::{MemberId, MembersView};
+use crate::routes;
+use crate::routes::messages::{MemberTokenRequest, MembersReply};
 use crate::tls::Token;
 use crate::v1;
 use crate::v1::cluster_client::ClusterClient;
 
 impl Client {
-    fn cluster(&self) -> ClusterClient<Transport> {
-        ClusterClient::new(self.transport())
-    }
-
     /// Returns the coordinators. Without a leader, returns the view of the one that answers.
     ///
     /// # Errors
@@ -28,8 +26,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn health(&self) -> Result<FleetHealth, ClientError> {
-        let send = || async { self.cluster().members(v1::MembersRequest {}).await };
-        Ok(self.call_with_retry(send).await?.into())
+        let MembersReply { fleet, clock_ms } = self.ask(routes::LIST_MEMBERS, &()).await?;
+        Ok(FleetHealth { clock_ms, ..fleet })
     }
 
     /// Removes a coordinator for good.
@@ -37,9 +35,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`](super::ErrorCode::Refused) if the others could not go on without it,
     /// and any other [`ClientError`].
-    pub async fn remove_member(&self, MemberId(id): MemberId) -> Result<(), ClientError> {
-        let send = || async { self.cluster().remove_member(v1::MemberRequest { id }).await };
-        self.call_with_retry(send).await.map(drop)
+    pub async fn remove_member(&self, member: MemberId) -> Result<(), ClientError> {
+        self.ask(routes::REMOVE_MEMBER, &member).await
     }
 
     /// Makes a voter the leader.
@@ -47,9 +44,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`](super::ErrorCode::Refused) if it is a learner or unreachable, and any
     /// other [`ClientError`].
-    pub async fn transfer_leadership(&self, MemberId(id): MemberId) -> Result<(), ClientError> {
-        let send = || async { self.cluster().transfer_leadership(v1::MemberRequest { id }).await };
-        self.call_with_retry(send).await.map(drop)
+    pub async fn transfer_leadership(&self, member: MemberId) -> Result<(), ClientError> {
+        self.ask(routes::TRANSFER_LEADERSHIP, &member).await
     }
 
     /// Creates a token with which one coordinator can join within `valid`. Also returns the time
@@ -61,9 +57,8 @@ impl Client {
         &self,
         valid: Duration,
     ) -> Result<(Token, Duration), ClientError> {
-        let message = v1::CreateJoinTokenRequest { uses: 1, valid_ms: valid.as_millis() as u64 };
-        let send = || async { self.cluster().create_member_token(message).await };
-        let reply = self.call_with_retry(send).await?;
+        let request = MemberTokenRequest { valid_ms: valid.as_millis() as u64 };
+        let reply = self.ask(routes::CREATE_MEMBER_TOKEN, &request).await?;
         Ok((reply.token.parse().map_err(invalid)?, Duration::from_millis(reply.valid_ms)))
     }
 
@@ -75,6 +70,7 @@ impl Client {
         &self,
         request: &v1::JoinClusterRequest,
     ) -> Result<v1::JoinClusterReply, ClientError> {
-        self.call_with_retry(|| async { self.cluster().join(request.clone()).await }).await
+        let send = || async { ClusterClient::new(self.transport()).join(request.clone()).await };
+        self.call_with_retry(send).await
     }
 }

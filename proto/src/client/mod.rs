@@ -83,7 +83,7 @@ use router::Router;
 pub use access::{AgentCertificate, Identities};
 pub use address_book::AddressBook;
 pub use addresses::{host_and_port, split_addresses, uses_tls};
-pub use backup::{BackupParts, LastBackup};
+pub use backup::BackupParts;
 pub use blobs::hash_file;
 pub use chat::ChatEvent;
 pub use date::fleet_ahead_ms;

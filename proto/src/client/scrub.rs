@@ -1,8 +1,10 @@
 //! Verification of the blobs of all coordinators.
 
+use tonic::{Request, Response};
+
 use super::{Client, ClientError};
-use crate::v1;
-use crate::v1::storage_client::StorageClient;
+use crate::routes;
+use crate::routes::messages::ScrubProgress;
 
 impl Client {
     /// Makes every coordinator verify and repair its blobs, and returns the outcome of each.
@@ -12,13 +14,14 @@ impl Client {
     /// Any [`ClientError`], also if the leader changes meanwhile.
     pub async fn scrub(
         &self,
-        mut on_progress: impl FnMut(&[v1::ScrubProgress]) + Send,
-    ) -> Result<Vec<v1::ScrubProgress>, ClientError> {
-        let begin =
-            || async { StorageClient::new(self.transport()).scrub(v1::ScrubRequest {}).await };
+        mut on_progress: impl FnMut(&[ScrubProgress]) + Send,
+    ) -> Result<Vec<ScrubProgress>, ClientError> {
+        let begin = || async {
+            routes::SCRUB.open(self.transport(), Request::new(())).await.map(Response::new)
+        };
         let mut stream = self.call_with_retry(begin).await?;
         let failed = |status| self.error_of(&status);
-        let mut members: Vec<v1::ScrubProgress> = Vec::new();
+        let mut members: Vec<ScrubProgress> = Vec::new();
         while let Some(progress) = stream.message().await.map_err(failed)? {
             match members.iter_mut().find(|it| it.member == progress.member) {
                 Some(known) => *known = progress,

@@ -11,6 +11,8 @@ use fleetune_shared::{
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::health::FleetHealth;
+
 /// JSON of a type of the scheduler, which this crate does not know.
 pub type Document = Box<RawValue>;
 
@@ -211,6 +213,19 @@ pub struct TokenReply {
     pub valid_ms: u64,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct MemberTokenRequest {
+    /// 0 for 15 minutes.
+    pub valid_ms: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MembersReply {
+    pub fleet: FleetHealth,
+    /// [`FleetHealth::clock_ms`], which the JSON of `fleet` lacks.
+    pub clock_ms: u64,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Revocation {
@@ -223,6 +238,43 @@ pub enum Revocation {
 pub struct Identities {
     pub users: Vec<(UserName, Role)>,
     pub agents: Vec<AgentName>,
+}
+
+/// Backup that a client has stored in full.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CompleteBackup {
+    pub cluster: String,
+    /// Time of its state.
+    pub taken_ms: u64,
+}
+
+/// A fleet's knowledge of its last complete backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LastBackup {
+    /// None was recorded since the fleet was founded, upgraded, restored or recovered.
+    Never,
+    /// The backup has the state of this time, by the leader's clock.
+    At { taken_ms: u64 },
+}
+
+/// Progress of the scrub of one coordinator. Its last message has `done`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubProgress {
+    pub member: u64,
+    pub address: String,
+    pub blobs: u64,
+    pub bytes: u64,
+    pub bytes_verified: u64,
+    /// Blobs that did not match their hash.
+    pub damaged: u64,
+    pub done: bool,
+    /// Needed blobs that the coordinator lacks after the repair.
+    pub missing: u64,
+    /// The first jobs that need a missing blob.
+    pub jobs_affected: Vec<u64>,
+    /// Reason why some blobs were not verified.
+    pub problem: Option<String>,
 }
 
 /// File of a model on the one hub that the coordinator's admin has configured. A request has neither

@@ -29,14 +29,16 @@ use fleetune_shared::{
 };
 
 use super::messages::{
-    AgentSwitch, AnnotateRequest, ChangeSweepRequest, CompareRequest, Document,
+    AgentSwitch, AnnotateRequest, ChangeSweepRequest, CompareRequest, CompleteBackup, Document,
     ExpireCheckpointRequest, FinishLoopRequest, HubFileState, HubRequest, Identities, JobBatch,
-    JobEvent, JobsChanged, JoinTokenRequest, LogLine, LogsRequest, NameCheckpointRequest, NewUser,
-    Outcome, PriorityRequest, RemoveRequest, ResumeRequest, Revocation, ShareRequest, StopRequest,
-    SubmitReply, SubmitRequest, TokenReply, WatchRequest, WorkRequest,
+    JobEvent, JobsChanged, JoinTokenRequest, LastBackup, LogLine, LogsRequest, MemberTokenRequest,
+    MembersReply, NameCheckpointRequest, NewUser, Outcome, PriorityRequest, RemoveRequest,
+    ResumeRequest, Revocation, ScrubProgress, ShareRequest, StopRequest, SubmitReply,
+    SubmitRequest, TokenReply, WatchRequest, WorkRequest,
 };
 use super::route::{Replies, Route};
 use super::rule::{self, Open, Rule, allow, change, read};
+use crate::members::MemberId;
 
 /// Declares routes, each as `NAME = "Service/Method": Request => Reply, rule;`.
 macro_rules! routes {
@@ -137,6 +139,21 @@ routes! {
     GET_DISK_USE = "DiskUse/Get": () => StoredBytes, read("see stored bytes");
     COLLECT_GARBAGE = "DiskUse/CollectGarbage": () => u64,
         change(Admin, "collect garbage", "remove files");
+
+    SCRUB = "Storage/Scrub": () => Replies<ScrubProgress>, change(Admin, "scrub", "scrub files");
+
+    RECORD_BACKUP = "BackupTimes/Record": CompleteBackup => (),
+        allow(Open::Users(Admin), "record backups");
+    GET_LAST_BACKUP = "BackupTimes/Latest": () => LastBackup,
+        read("see the time of the last backup");
+
+    LIST_MEMBERS = "Members/List": () => MembersReply, read("list coordinators").without_leader();
+    REMOVE_MEMBER = "Members/Remove": MemberId => (),
+        change(Admin, "remove coordinator", "remove coordinators");
+    TRANSFER_LEADERSHIP = "Members/TransferLeadership": MemberId => (),
+        change(Admin, "transfer leadership", "change the leader");
+    CREATE_MEMBER_TOKEN = "Members/CreateToken": MemberTokenRequest => TokenReply,
+        change(Admin, "create coordinator token", "create tokens");
 
     WHO_AM_I = "Logins/WhoAmI": () => (String, Role), read("log in");
     LIST_IDENTITIES = "Logins/List": () => Identities, allow(Open::Users(Admin), "list users");

@@ -9,7 +9,8 @@ use fleetune_coordinator::{
     RecoverOptions, RestoreOptions, Settings, back_up, recover_with, restore_isolated,
     verify_backup,
 };
-use fleetune_proto::client::{AddressBook, LastBackup};
+use fleetune_proto::client::AddressBook;
+use fleetune_proto::routes::messages::LastBackup;
 use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::JobId;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::trial_gpus::CudaDriver;
-use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::FleetHealth;
+use fleetune_proto::routes::messages::LastBackup;
 use fleetune_shared::stored_bytes::StoredBytes;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize, Role};

@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
+use fleetune_proto::routes::messages::LastBackup;
 use fleetune_shared::agent_status::ShownStatus;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
@@ -51,7 +51,7 @@ pub(super) fn judge(fleet: &Result<Fleet, NoFleet>, only_lends: bool) -> Vec<Fin
 
 fn answers(fleet: &Fleet) -> Vec<Finding> {
     let Fleet { address, health, .. } = fleet;
-    let now_ms = health.clock_ms.unwrap_or(*fleet.asked_ms.end());
+    let now_ms = health.clock_ms;
     let mut findings = members(health, &fleet.asked_ms);
     findings.extend(fleet.stored.as_ref().and_then(|stored| match stored {
         Ok(stored) => largest_kinds(stored),
@@ -113,10 +113,7 @@ fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding>
             add(Clocks.blocked("no report"));
         }
     }
-    findings.push(match health.clock_ms {
-        Some(fleet_ms) => own_clock(fleet_ms, asked_ms),
-        None => Clocks.blocked("no report"),
-    });
+    findings.push(own_clock(health.clock_ms, asked_ms));
     findings
 }
 

@@ -3,9 +3,9 @@
 use fleetune_agent::probe::{DriverSurvey, ProbeError};
 use fleetune_agent::runner::trial::TrialError;
 use fleetune_agent::trial_gpus::CudaDriver;
-use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
+use fleetune_proto::routes::messages::LastBackup;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
@@ -45,7 +45,7 @@ fn healthy() -> Fleet {
     let members = [1, 2, 3].map(member).into();
     let mut health =
         FleetHealth::from(MembersView { cluster: "c".into(), members, blobs_under_replicated: 0 });
-    health.clock_ms = Some(NOW_MS);
+    health.clock_ms = NOW_MS;
     for verdict in health.verdicts.values_mut() {
         (verdict.disk_bytes_free, verdict.clock_ahead_ms) = (Some(1 << 40), Some(0));
     }
@@ -105,7 +105,6 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (|it| health(it).view.blobs_under_replicated = 1, "Copies Warning"),
         (|it| health(it).view.members[1].blobs_missing = Some(3), "Copies Warning"),
         (|it| health(it).view.members[1].blobs_missing = None, "Copies Unchecked"),
-        (|it| health(it).clock_ms = None, "Clocks Unchecked"),
         (|it| it.asked_ms = NOW_MS - 9_000..=NOW_MS + 9_000, ""),
         // The age of the backup goes by the fleet's clock.
         (|it| it.asked_ms = 2 * NOW_MS..=2 * NOW_MS, "Clocks Warning"),
