@@ -20,6 +20,8 @@ use std::time::{Duration, Instant as StdInstant};
 use fleetune_compute::isa::check_isa_limit;
 use fleetune_proto::ConvertError;
 use fleetune_proto::allocation::Departure;
+use fleetune_proto::convert::json::from_json;
+use fleetune_proto::routes::checks;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
@@ -487,7 +489,7 @@ impl Session {
                 let message = format!("agent {} refuses the job: {error}", self.name);
                 self.report(id, failed(FailureKind::Input, message));
             }
-            // The coordinator has read it, so this agent is too old for it.
+            // The coordinator has read the job, so another agent may.
             Err(error) => {
                 let message = error.to_string();
                 self.report(id, Change::Unreadable(v1::Unreadable { message }));
@@ -710,12 +712,13 @@ fn released(message: &str) -> Change {
 }
 
 fn read_start(start: v1::Start) -> Result<Start, ConvertError> {
+    let source = |json: &v1::Json| from_json(json).and_then(checks::source);
     Ok(Start {
-        spec: start.spec.unwrap_or_default().try_into()?,
+        spec: checks::job(from_json(&start.spec.unwrap_or_default())?)?,
         checkpoint: start.checkpoint.map(TryInto::try_into).transpose()?,
         vram_bytes_limit: ByteSize(start.vram_bytes_limit),
         vram_bytes_budget: start.vram_bytes_budget.map(ByteSize),
         pause_at: start.pause_at,
-        sources: start.sources.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        sources: start.sources.iter().map(source).collect::<Result<_, _>>()?,
     })
 }

@@ -2,8 +2,8 @@
 //! verified blob transfer, the client, TLS and connection limits of servers.
 //!
 //! ```text
-//!   shared::JobSpec ──From──▶ v1::JobSpec ══ tonic ══▶ v1::JobSpec ──TryFrom──▶ shared::JobSpec
-//!                                                          invalid fields are refused by name
+//!   shared::Offer ──From──▶ v1::Offer ══ tonic ══▶ v1::Offer ──TryFrom──▶ shared::Offer
+//!                                                      invalid fields are refused by name
 //! ```
 
 pub mod allocation;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::fleet::{Agent, Fleet, artifact, job, until};
 use fleetune_agent::ShareSettings;
 use fleetune_proto::client::{Client, ErrorCode};
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{FailureKind, StopReason};
@@ -545,10 +546,10 @@ async fn a_job_that_this_version_cannot_read_is_no_bad_input() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(&fleet, folder.path(), "finished");
     fleet.hello().await;
-    let mut spec = fleetune_proto::v1::JobSpec::from(job(&fleet));
-    spec.work = Some(fleetune_proto::v1::job_spec::Work::RecipeJson("{\"key_of_2031\": 1}".into()));
-    let start =
-        fleetune_proto::v1::Start { job: 8, attempt: 1, spec: Some(spec), ..Default::default() };
+    let mut spec = serde_json::json!(job(&fleet));
+    spec["work"]["recipe"]["key_of_2031"] = 1.into();
+    let spec = Some(to_json(&spec));
+    let start = fleetune_proto::v1::Start { job: 8, attempt: 1, spec, ..Default::default() };
     fleet.send(fleetune_proto::v1::coordinator_message::Message::Start(start));
     let Change::Unreadable(unreadable) = fleet.report().await.1 else { panic!() };
     assert!(unreadable.message.contains("key_of_2031"), "{}", unreadable.message);

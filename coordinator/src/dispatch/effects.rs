@@ -1,5 +1,6 @@
 //! Conversion of effects to messages for agents.
 
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
@@ -80,12 +81,12 @@ fn start(
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
-        spec: Some(spec.into()),
+        spec: Some(to_json(&spec)),
         checkpoint: job.checkpoint.clone().filter(|_| state.whole_job(id) == id).map(Into::into),
         vram_bytes_limit: lease.vram_bytes.0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
         point: Some(history::to_wire(state.point())),
-        sources: sources(state, liveness, job, agent).into_iter().map(Into::into).collect(),
+        sources: sources(state, liveness, job, agent).iter().map(to_json).collect(),
     })
 }

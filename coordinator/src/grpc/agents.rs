@@ -15,7 +15,7 @@ use fleetune_proto::v1::{
 };
 use fleetune_scheduler::state::transitions::temporary::after_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
-use fleetune_shared::{AgentName, Attempt, JobId, Offer};
+use fleetune_shared::{AgentName, Attempt, JobId, Offer, Samples};
 use tonic::Streaming;
 
 use super::Stream;
@@ -143,7 +143,7 @@ impl Agents {
                 coordinator.detect_rollback(&format!("agent {}", hello.name), point).await
             }
             Some(_) => Ok(true),
-            // An earlier release has given it the attempts.
+            // The folder of the agent has no point, so only its attempts show a history.
             None => Ok(coordinator.state(|state| {
                 let is_unknown = |active: &ActiveAttempt| {
                     state.job(active.job).is_none_or(|job| job.attempt < active.attempt)
@@ -302,7 +302,7 @@ impl SessionTask {
                         }
                     }
                 }
-                // A message of a newer agent version.
+                // An agent of a higher protocol number may send an unknown message.
                 Ok(Some(_)) => {}
                 Ok(None) => break self.depart().await,
                 Err(_) => break Ok(None),
@@ -380,7 +380,8 @@ impl SessionTask {
                 let job = JobId(job);
                 if let Some(samples) = samples.filter(|_| self.owns_attempt(job, Attempt(attempt)))
                 {
-                    journal.write_samples(job, &samples.into());
+                    // A refusal of long samples would end the session, so they are shortened.
+                    journal.write_samples(job, &Samples::try_from(samples)?.bounded());
                 }
                 Ok(())
             }

@@ -30,6 +30,17 @@ impl Fleet {
         let Call { caller, request, metadata } = call;
         let request = AgentSwitch { agent: agent_name(request.agent)?, is_on: request.paused };
         let call = Call { caller, request, metadata };
-        Ok(fleet_agents::pause(Arc::clone(&self.0), call).await?.into())
+        let agent = fleet_agents::pause(Arc::clone(&self.0), call).await?;
+        Ok(v1::Agent {
+            name: agent.name.into(),
+            connected: agent.connected,
+            draining: agent.draining,
+            offer: Some(agent.offer.into()),
+            vram_bytes_reserved: agent.vram_bytes_reserved.0,
+            vram_bytes_available: agent.vram_bytes_available.0,
+            jobs: agent.jobs.into_iter().map(|job| job.0).collect(),
+            telemetry: agent.telemetry.map(Into::into),
+            version: agent.version,
+        })
     }
 }

@@ -8,7 +8,7 @@ use fleetune_card::card::{ranking_on, warnings_on};
 use fleetune_card::registered::{
     base_names, is_kept_in_version, validation_scores, without_other_hashes,
 };
-use fleetune_proto::convert::job::check_model;
+use fleetune_proto::routes::checks::check_model;
 use fleetune_scheduler::documented_limits::INPUTS_PER_JOB_MAX;
 use fleetune_scheduler::registry::disclosure::private_base;
 use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};

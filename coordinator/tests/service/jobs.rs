@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fleetune_proto::client::watch::JobEvent;
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{ArtifactKind, Attempt, Availability, JobId, Offer};
+use fleetune_shared::{ArtifactKind, Attempt, Availability, JobId, Offer, Source};
 
 use crate::agent::{FakeAgent, checkpoint, finished, offer, released, started};
 use crate::rig::{GIB, Rig, artifact, spec, submit};
@@ -221,12 +222,9 @@ async fn agent_receives_peers_that_cache_its_inputs() {
     }
     let mut reader = FakeAgent::join(&rig, "reader", GIB).await;
     submit(&client, "one", spec).await.unwrap();
-    let source = v1::Source {
-        agent: "keeper".into(),
-        address: "desk-3:7071".into(),
-        blobs: vec![data.0.to_vec()],
-    };
-    assert_eq!(reader.started().await.sources, [source]);
+    let (agent, address) = ("keeper".parse().unwrap(), "desk-3:7071".into());
+    let source = Source { agent, address, blobs: [data].into() };
+    assert_eq!(reader.started().await.sources, [to_json(&source)]);
     rig.stop().await;
 }
 

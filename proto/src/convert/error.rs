@@ -1,7 +1,6 @@
-//! Errors and helpers for checked conversions.
+//! The error for an invalid field, and the checks that messages and requests share.
 
-use std::convert::Infallible;
-
+use fleetune_shared::ByteSize;
 use thiserror::Error;
 
 /// Error for an invalid message, with the path of the field.
@@ -30,94 +29,50 @@ impl ConvertError {
     }
 }
 
-impl From<Infallible> for ConvertError {
-    fn from(never: Infallible) -> Self {
-        match never {}
-    }
-}
-
-/// Error of a field: [`Infallible`] if all of its values are valid.
-pub(super) trait FieldError: Into<ConvertError> {
-    /// Puts a name before the path of the field. An empty name adds nothing.
-    fn within(self, field: &str) -> Self;
-}
-
-impl FieldError for Infallible {
-    fn within(self, _: &str) -> Self {
-        self
-    }
-}
-
-impl FieldError for ConvertError {
-    fn within(mut self, field: &str) -> Self {
-        let is_joined = field.is_empty() || self.field.is_empty() || self.field.starts_with('[');
-        let dot = if is_joined { "" } else { "." };
-        self.field = format!("{field}{dot}{}", self.field);
-        self
-    }
-}
-
-/// Adds the name of a field to errors.
+/// Puts a name before the path of an error's field. An empty name adds nothing.
 pub(crate) trait Field<T> {
     fn field(self, name: &str) -> Result<T, ConvertError>;
 }
 
 impl<T> Field<T> for Result<T, ConvertError> {
     fn field(self, name: &str) -> Self {
-        self.map_err(|error| error.within(name))
+        self.map_err(|error| {
+            let is_joined =
+                name.is_empty() || error.field.is_empty() || error.field.starts_with('[');
+            let dot = if is_joined { "" } else { "." };
+            ConvertError { field: format!("{name}{dot}{}", error.field), ..error }
+        })
     }
 }
 
 /// Converts a required message.
 pub(super) fn required<W, T>(field: &str, value: Option<W>) -> Result<T, ConvertError>
 where
-    T: TryFrom<W, Error: FieldError>,
-{
-    let value = value.ok_or_else(|| ConvertError::new("is missing")).field(field)?;
-    T::try_from(value).map_err(|error| error.within(field).into())
-}
-
-/// Converts an optional message.
-pub(super) fn optional<W, T>(field: &str, value: Option<W>) -> Result<Option<T>, ConvertError>
-where
     T: TryFrom<W, Error = ConvertError>,
 {
-    value.map(T::try_from).transpose().field(field)
+    value.ok_or_else(|| ConvertError::new("is missing")).and_then(T::try_from).field(field)
 }
 
-/// Converts a list of messages.
-pub(super) fn list<W, T>(field: &str, values: Vec<W>) -> Result<Vec<T>, ConvertError>
-where
-    T: TryFrom<W, Error = ConvertError>,
-{
-    let one = |(i, value)| T::try_from(value).field(&format!("[{i}]"));
-    values.into_iter().enumerate().map(one).collect::<Result<_, _>>().field(field)
-}
-
-/// Converts the number of an enum value.
-pub(super) fn enumeration<W, T>(field: &str, number: i32) -> Result<T, ConvertError>
-where
-    W: TryFrom<i32>,
-    T: TryFrom<W, Error = ConvertError>,
-{
-    W::try_from(number)
-        .map_err(|_| ConvertError::new(format!("is {number}, which is not a known value")))
-        .and_then(T::try_from)
-        .field(field)
+/// Checks a size, so that a sum of several does not overflow.
+pub(crate) fn size(field: &str, bytes: u64) -> Result<ByteSize, ConvertError> {
+    if bytes > 1 << 60 {
+        return Err(ConvertError::of(field, format!("is {bytes}, above 2^60")));
+    }
+    Ok(ByteSize(bytes))
 }
 
 /// Checks a display text: 1 to 200 characters, without control characters.
 pub(crate) fn text(field: &str, value: String) -> Result<String, ConvertError> {
     if !(1..=200).contains(&value.chars().count()) {
-        return Err(ConvertError::new("is empty or longer than 200 characters")).field(field);
+        return Err(ConvertError::of(field, "is empty or longer than 200 characters"));
     }
     printable(field, value)
 }
 
 /// Checks a text of any length for control characters, which could manipulate terminals.
-pub(super) fn printable(field: &str, value: String) -> Result<String, ConvertError> {
+pub(crate) fn printable(field: &str, value: String) -> Result<String, ConvertError> {
     if value.chars().any(char::is_control) {
-        return Err(ConvertError::new("holds control characters")).field(field);
+        return Err(ConvertError::of(field, "holds control characters"));
     }
     Ok(value)
 }

@@ -4,17 +4,15 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use fleetune_shared::{
-    ByteSize, Device, Gpu, Offer, PermissionError, RewardPermissions, Source, Telemetry, Throttle,
+    Availability, BlobHash, ByteSize, Device, Gpu, Offer, PermissionError, RewardPermissions,
+    Telemetry, Throttle,
 };
 
-use super::error::Field;
-use super::{ConvertError, checked, convert_struct, enumeration, optional, required, text};
+use super::{ConvertError, Field, checked, convert_enum, convert_struct, required, text};
 use crate::v1;
 
-super::convert_enum!(Device, Device, Cpu, Cuda);
-super::convert_enum!(Throttle, Throttle, Power, Heat, PowerBrake, Clocks);
-
-super::message_field!(Gpu, Gpu);
+convert_enum!(Device, Cpu, Cuda);
+convert_enum!(Throttle, Power, Heat, PowerBrake, Clocks);
 
 impl From<Gpu> for v1::Gpu {
     fn from(gpu: Gpu) -> Self {
@@ -35,12 +33,10 @@ impl TryFrom<v1::Gpu> for Gpu {
             name: text("name", gpu.name)?,
             vram_bytes_total: ByteSize(gpu.vram_bytes_total),
             compute_capability: gpu.compute_major.zip(gpu.compute_minor),
-            device: enumeration::<v1::Device, _>("device", gpu.device)?,
+            device: checked("device", gpu.device)?,
         })
     }
 }
-
-super::message_field!(Offer, Offer);
 
 impl From<Offer> for v1::Offer {
     fn from(offer: Offer) -> Self {
@@ -67,6 +63,8 @@ impl From<Offer> for v1::Offer {
 impl TryFrom<v1::Offer> for Offer {
     type Error = ConvertError;
     fn try_from(offer: v1::Offer) -> Result<Self, ConvertError> {
+        let blobs: Vec<BlobHash> = checked("blobs_cached", offer.blobs_cached)?;
+        let availability = offer.availability.map(Availability::try_from).transpose();
         Ok(Self {
             gpu: required("gpu", offer.gpu)?,
             vram_bytes_foreign: ByteSize(offer.vram_bytes_foreign),
@@ -76,7 +74,7 @@ impl TryFrom<v1::Offer> for Offer {
                 .into_iter()
                 .map(|label| text("labels", label))
                 .collect::<Result<_, _>>()?,
-            blobs_cached: checked("blobs_cached", offer.blobs_cached)?,
+            blobs_cached: blobs.into_iter().collect(),
             share: offer.share.map(|address| text("share", address)).transpose()?,
             host_memory_bytes: offer.host_memory_bytes.map(ByteSize),
             host_id: offer.host_id,
@@ -88,7 +86,7 @@ impl TryFrom<v1::Offer> for Offer {
                 hosts: permissions(&offer.allowed_reward_hosts).field("allowed_reward_hosts")?,
                 python: offer.allows_reward_python,
             },
-            availability: optional("availability", offer.availability)?.unwrap_or_default(),
+            availability: availability.field("availability")?.unwrap_or_default(),
         })
     }
 }
@@ -106,11 +104,4 @@ where
     texts.iter().map(|text| text.parse().map_err(invalid)).collect()
 }
 
-convert_struct! { Source, Source: agent, address: text, blobs }
-
-/// Reads why a GPU is throttled. Reasons added by newer agents are ignored.
-fn known(field: &str, numbers: Vec<i32>) -> Result<Vec<Throttle>, ConvertError> {
-    Ok(numbers.into_iter().filter_map(|number| checked(field, number).ok()).collect())
-}
-
-convert_struct! { Telemetry, Telemetry: utilization_percent, celsius, milliwatts, throttled: known }
+convert_struct! { Telemetry: utilization_percent, celsius, milliwatts, throttled }

@@ -1,9 +1,9 @@
-//! Values that the routes of agents carry as JSON inside a message.
+//! Serde types as JSON inside a protobuf message.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::{ConvertError, FieldError};
+use super::ConvertError;
 use crate::v1;
 
 /// Returns the message with a value.
@@ -20,5 +20,5 @@ pub fn to_json(value: &impl Serialize) -> v1::Json {
 /// If the text is no JSON of that type.
 pub fn from_json<T: DeserializeOwned>(message: &v1::Json) -> Result<T, ConvertError> {
     serde_json::from_str(&message.text)
-        .map_err(|error| ConvertError::new(format!("is invalid: {error}")).within("text"))
+        .map_err(|error| ConvertError::of("text", format!("is invalid: {error}")))
 }

@@ -20,6 +20,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ConvertError;
+use super::json::{from_json, to_json};
+use crate::routes::checks;
 use crate::routes::codec::{read_reply, write_reply};
 use crate::v1;
 
@@ -259,10 +261,22 @@ fn accuracy() -> Accuracy {
 }
 
 #[test]
-fn a_spec_survives_the_wire() {
-    assert_eq!(travelled::<v1::JobSpec, _>(spec()), spec());
+fn a_spec_reaches_its_agent() {
+    let received = |spec: &JobSpec| checks::job(from_json(&to_json(spec)).unwrap()).unwrap();
     let merge = JobSpec { work: Work::Merge(MergeSpec { adapter_of: Some(JobId(4)) }), ..spec() };
-    assert_eq!(travelled::<v1::JobSpec, _>(merge.clone()), merge);
+    assert_eq!(received(&merge), merge);
+    assert_eq!(received(&spec()), spec());
+}
+
+#[test]
+fn the_reports_of_an_agent_survive_the_wire() {
+    let JobView { summary, artifact, rewards, .. } = job();
+    let (summary, artifact) = (TrainSummary { rewards, ..summary.unwrap() }, artifact.unwrap());
+    assert_eq!(travelled::<v1::TrainSummary, _>(summary.clone()), summary);
+    assert_eq!(travelled::<v1::Artifact, _>(artifact.clone()), artifact);
+    assert_eq!(travelled::<v1::StepMetrics, _>(metrics()), metrics());
+    let telemetry = agent().telemetry.unwrap();
+    assert_eq!(travelled::<v1::Telemetry, _>(telemetry.clone()), telemetry);
 }
 
 #[test]
@@ -355,9 +369,8 @@ fn every_reason_to_be_closed_survives_the_wire() {
     for availability in all {
         assert_eq!(travelled::<v1::Availability, _>(availability.clone()), availability);
     }
-    // An old agent does not send this field.
-    let older = v1::Offer { availability: None, ..Offer::of(gpu()).into() };
-    assert_eq!(Offer::try_from(older).unwrap().availability, Availability::Available);
+    let silent = v1::Offer { availability: None, ..Offer::of(gpu()).into() };
+    assert_eq!(Offer::try_from(silent).unwrap().availability, Availability::Available);
     let painted = v1::OffHours { hours: "\u{1b}[2J".into(), available_at_ms: None };
     let unavailable =
         v1::Availability { reason: Some(v1::availability::Reason::OffHours(painted)) };
@@ -373,49 +386,57 @@ fn a_diverged_loss_reaches_the_client() {
     assert!(job.latest.unwrap().grad_norm.is_infinite());
 }
 
-fn refusal(change: impl FnOnce(&mut v1::JobSpec)) -> String {
-    let mut wire = v1::JobSpec::from(spec());
-    change(&mut wire);
-    JobSpec::try_from(wire).unwrap_err().to_string()
+fn refusal(change: impl FnOnce(&mut JobSpec)) -> ConvertError {
+    let mut spec = spec();
+    change(&mut spec);
+    checks::job(spec).unwrap_err()
 }
 
 #[test]
 fn nonsense_is_refused_by_field() {
-    assert_eq!(refusal(|j| j.inputs[0].role = 0), "field `inputs[0].role` is unspecified");
+    let refused = |change: fn(&mut v1::Artifact)| {
+        let mut wire = v1::Artifact::from(job().artifact.unwrap());
+        change(&mut wire);
+        Artifact::try_from(wire).unwrap_err().to_string()
+    };
+    assert_eq!(refused(|it| it.kind = 0), "field `kind` is unspecified");
+    assert_eq!(refused(|it| it.kind = 99), "field `kind` is 99, which is not a known value");
     assert_eq!(
-        refusal(|j| j.inputs[0].role = 99),
-        "field `inputs[0].role` is 99, which is not a known value"
+        refused(|it| it.files[0].blob = vec![1; 31]),
+        "field `files[0].blob` has 31 bytes, expected 32"
     );
-    assert_eq!(refusal(|j| j.inputs[0].file = None), "field `inputs[0].file` is missing");
-    assert_eq!(
-        refusal(|j| j.inputs[0].file.as_mut().unwrap().blob = vec![1; 31]),
-        "field `inputs[0].file.blob` has 31 bytes, expected 32"
-    );
-    let way_out = refusal(|j| j.inputs[0].file.as_mut().unwrap().name = "../x".into());
-    assert!(way_out.starts_with("field `inputs[0].file.name` is refused: `../x`"), "{way_out}");
-    let huge = refusal(|j| j.estimates[0].estimate.as_mut().unwrap().logits = u64::MAX);
-    assert!(huge.starts_with("field `estimates.estimate` has a component"), "{huge}");
+    let way_out = refused(|it| it.files[0].name = "../x".into());
+    assert!(way_out.starts_with("field `files[0].name` is refused: `../x`"), "{way_out}");
+    let batch = v1::MeasuredBatch { rows: 1, tokens: 1, estimate: None };
+    let error = MeasuredBatch::try_from(batch).unwrap_err();
+    assert_eq!(error.to_string(), "field `estimate` is missing");
+}
+
+#[test]
+fn sizes_whose_sum_could_overflow_are_refused() {
+    let huge = Estimate { logits: ByteSize(u64::MAX), ..estimate() };
+    assert_eq!(Estimate::try_from(v1::Estimate::from(huge)).unwrap_err().field, "logits");
+    assert_eq!(refusal(|s| _ = s.estimates.insert(Device::Cpu, huge)).field, "estimates.logits");
+    assert_eq!(refusal(|s| s.inputs[1].file.bytes = huge.logits).field, "inputs[1].bytes");
 }
 
 #[test]
 fn a_received_recipe_is_validated_again() {
-    let refused = |json: &str| {
-        let work = Some(v1::job_spec::Work::RecipeJson(json.into()));
-        JobSpec::try_from(v1::JobSpec { work, ..spec().into() }).unwrap_err().to_string()
+    let refused = |key: &str, value: serde_json::Value| {
+        let mut json = serde_json::json!(spec());
+        json["work"]["recipe"][key] = value;
+        checks::job(serde_json::from_value(json).unwrap()).unwrap_err()
     };
-    assert!(refused("{\"r\": 0}").starts_with("field `recipe_json` is refused: recipe: "));
-    assert!(refused("not json").starts_with("field `recipe_json` is refused: recipe: "));
-    let path =
-        r#"{"model_name_or_path":"a","dataset_name":"b","chat_template_path":"/etc/shadow"}"#;
-    assert!(
-        refused(path)
-            .contains("`chat_template_path` is \"/etc/shadow\", expected it to be left out")
-    );
+    let rate = refused("learning_rate", 11.0_f64.into());
+    assert!(rate.to_string().starts_with("field `recipe` is refused: recipe: "), "{rate}");
+    let path = refused("chat_template_path", "/etc/shadow".into());
+    let expected = "`chat_template_path` is \"/etc/shadow\", expected it to be left out";
+    assert!(path.forbidden && path.why.contains(expected), "{path}");
 }
 
 #[test]
 fn text_that_terminals_would_obey_is_refused() {
-    let refused = |change: fn(&mut v1::JobSpec)| refusal(change);
+    let refused = |change: fn(&mut JobSpec)| refusal(change).to_string();
     fn escape() -> String {
         "a\u{1b}[2J".into()
     }
@@ -423,28 +444,18 @@ fn text_that_terminals_would_obey_is_refused() {
     let sweep_keys = "field `sweep_keys` holds control characters";
     assert_eq!(refused(|s| _ = s.sweep_keys.insert("r".into(), escape())), sweep_keys);
     assert_eq!(refused(|s| _ = s.sweep_keys.insert(escape(), "8".into())), sweep_keys);
-    assert!(
-        refused(|s| s.model_json = s.model_json.replace("llama", "\\u001b")).contains("control")
-    );
+    assert!(refused(|s| s.model.model_type = escape()).contains("control"));
 
     let painted = StepMetrics { extra: BTreeMap::from([(escape(), 1.0)]), ..metrics() };
     let error = StepMetrics::try_from(v1::StepMetrics::from(painted)).unwrap_err();
-    assert_eq!(error.to_string(), "field `more` holds control characters");
+    assert_eq!(error.to_string(), "field `extra` holds control characters");
 }
 
 #[test]
 fn a_shape_beyond_any_model_is_refused() {
-    let refused = |change: fn(&mut ModelSpec)| {
-        let mut spec = spec();
-        change(&mut spec.model);
-        JobSpec::try_from(v1::JobSpec::from(spec)).unwrap_err().to_string()
-    };
     assert_eq!(
-        refused(|m| m.num_hidden_layers = 5000),
-        "field `model_json` has num_hidden_layers 5000, expected 1 to 4096"
+        refusal(|s| s.model.num_hidden_layers = 5000).to_string(),
+        "field `model` has num_hidden_layers 5000, expected 1 to 4096"
     );
-    assert!(refused(|m| m.num_key_value_heads = 0).contains("num_key_value_heads 0"));
-    let json = v1::JobSpec { model_json: "{}".into(), ..spec().into() };
-    let error = JobSpec::try_from(json).unwrap_err().to_string();
-    assert!(error.starts_with("field `model_json` is not a model configuration"), "{error}");
+    assert!(refusal(|s| s.model.num_key_value_heads = 0).why.contains("num_key_value_heads 0"));
 }

@@ -1,23 +1,83 @@
-//! Checks of requests, for what their types allow and a coordinator must refuse.
+//! Checks of requests and assignments, for what their types allow and their receiver must refuse.
 
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
-    Input, JobSelection, JobSpec, LimitsChange, PipelineSpec, StageSpec, StageWork, Submission,
-    SweepInputs, SweepSpec, UsageFilter,
+    Estimate, Input, JobSelection, JobSpec, LimitsChange, ModelSpec, PipelineSpec, Recipe, Source,
+    StageSpec, StageWork, Submission, SweepInputs, SweepSpec, UsageFilter, Work,
 };
 
-use crate::convert::error::{Field, text};
-use crate::convert::job::check_model;
-use crate::{ConvertError, v1};
+use crate::ConvertError;
+use crate::convert::error::{Field, printable, size, text};
 
 type Checked<T> = Result<T, ConvertError>;
 
-/// Checks a job as its agent will.
+/// Checks a job, for the coordinator and again for its agent.
 ///
 /// # Errors
 /// For the first invalid field, as all functions here.
 pub fn job(spec: JobSpec) -> Checked<JobSpec> {
-    JobSpec::try_from(v1::JobSpec::from(spec))
+    let work = match spec.work {
+        Work::Train { recipe } => {
+            Work::Train { recipe: Box::new(job_recipe(&recipe).field("recipe")?) }
+        }
+        work => work,
+    };
+    check_model(&spec.model).field("model")?;
+    for (name, bytes) in spec.estimates.values().flat_map(Estimate::parts) {
+        size(name, bytes.0).field("estimates")?;
+    }
+    Ok(JobSpec {
+        name: text("name", spec.name)?,
+        user: owner(spec.user)?,
+        sweep: spec.sweep.map(|sweep| text("sweep", sweep)).transpose()?,
+        sweep_keys: spec.sweep_keys.into_iter().map(sweep_key).collect::<Checked<_>>()?,
+        inputs: each("inputs", spec.inputs, input)?,
+        work,
+        ..spec
+    })
+}
+
+/// Reads the recipe as a user's file is read, which is stricter than the reader of stored ones.
+fn job_recipe(recipe: &Recipe) -> Checked<Recipe> {
+    let json = recipe.canonical_json();
+    let recipe = Recipe::read(&json).map_err(|error| ConvertError::new(refused(&error)))?;
+    recipe.check_received().map_err(|error| ConvertError::forbidden(refused(&error)))?;
+    Ok(recipe)
+}
+
+/// Checks a recipe key that a sweep has set. Its value may be as long as any in a recipe.
+fn sweep_key((key, value): (String, String)) -> Checked<(String, String)> {
+    Ok((text("sweep_keys", key)?, printable("sweep_keys", value)?))
+}
+
+fn input(input: Input) -> Checked<Input> {
+    size("bytes", input.file.bytes.0)?;
+    Ok(input)
+}
+
+/// Checks that the sizes of a model are plausible, so that estimates cannot overflow.
+pub fn check_model(model: &ModelSpec) -> Checked<()> {
+    printable("model_type", model.model_type.clone())?;
+    let sizes = [
+        ("hidden_size", model.hidden_size, 1 << 24),
+        ("intermediate_size", model.intermediate_size, 1 << 24),
+        ("vocab_size", model.vocab_size, 1 << 24),
+        ("num_attention_heads", model.num_attention_heads, 1 << 12),
+        ("num_key_value_heads", model.num_key_value_heads, 1 << 12),
+        ("head_dim", model.head_dim, 1 << 12),
+        ("num_hidden_layers", model.num_hidden_layers, 1 << 12),
+    ];
+    match sizes.into_iter().find(|(_, size, most)| !(1..=*most).contains(size)) {
+        Some((key, size, most)) => {
+            Err(ConvertError::new(format!("has {key} {size}, expected 1 to {most}")))
+        }
+        None => model.check().map_err(|why| ConvertError::new(format!("is contradictory: {why}"))),
+    }
+}
+
+/// Checks the address of an agent that shares files.
+pub fn source(source: Source) -> Checked<Source> {
+    Ok(Source { address: text("address", source.address)?, ..source })
 }
 
 /// Checks all jobs, sweeps and stages of a submission.
@@ -65,7 +125,7 @@ fn refused(error: &impl std::fmt::Display) -> String {
 
 fn sweep_inputs(inputs: SweepInputs) -> Checked<SweepInputs> {
     check_model(&inputs.model).field("model")?;
-    let files = each("files", inputs.files, |file| Input::try_from(v1::Input::from(file)))?;
+    let files = each("files", inputs.files, input)?;
     Ok(SweepInputs { files, ..inputs })
 }
 

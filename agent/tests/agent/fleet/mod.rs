@@ -19,7 +19,7 @@ use fleetune_proto::v1::{self, agent_sites_server, agents_server, blobs_server, 
 use fleetune_shared::download_turn::Turn;
 use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
-    Recipe, Work,
+    Recipe, Source, Work,
 };
 use fleetune_test_support::reserved_address;
 use tokio::runtime::Runtime;
@@ -43,7 +43,7 @@ struct Shared {
     refuses: Option<Status>,
     vram_bytes_limit: Option<u64>,
     /// Agents from which jobs can fetch their inputs.
-    sources: Vec<v1::Source>,
+    sources: Vec<v1::Json>,
     /// Answer to every question for a turn.
     turn: Turn,
     /// Number of downloaded bytes, by blob.
@@ -202,9 +202,9 @@ impl Fleet {
 
     /// Names an agent as a source of these blobs in all later attempts.
     pub(crate) fn recommend(&self, address: &str, blobs: &[BlobHash]) {
-        let blobs = blobs.iter().map(|blob| blob.0.to_vec()).collect();
-        let source = v1::Source { agent: "bench-2".into(), address: address.into(), blobs };
-        self.shared.lock().unwrap().sources = vec![source];
+        let (agent, blobs) = ("bench-2".parse().unwrap(), blobs.iter().copied().collect());
+        let source = Source { agent, address: address.into(), blobs };
+        self.shared.lock().unwrap().sources = vec![to_json(&source)];
     }
 
     /// Lets downloads of bases wait behind so many others.
@@ -238,7 +238,7 @@ impl Fleet {
             point: Some(v1::HistoryPoint { epoch: 7, changes: 1, last_job: job }),
             job,
             attempt,
-            spec: Some(spec.into()),
+            spec: Some(to_json(&spec)),
             checkpoint,
             vram_bytes_limit,
             vram_bytes_budget: None,
