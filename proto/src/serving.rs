@@ -14,21 +14,7 @@ impl v1::Ask {
     /// Returns an empty request to a route.
     #[must_use]
     pub fn to(endpoint: Endpoint) -> Self {
-        Self {
-            is_chat: endpoint == Endpoint::Chat,
-            path: endpoint.path().into(),
-            ..Self::default()
-        }
-    }
-
-    /// Returns the route, unless only a later version has it.
-    #[must_use]
-    pub fn endpoint(&self) -> Option<Endpoint> {
-        match self.path.as_str() {
-            "" if self.is_chat => Some(Endpoint::Chat),
-            "" => Some(Endpoint::Completions),
-            path => Endpoint::at(path),
-        }
+        Self { path: endpoint.path().into(), ..Self::default() }
     }
 }
 

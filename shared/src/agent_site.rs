@@ -1,4 +1,4 @@
-//! Facts about an agent that its closed `Hello` lacks.
+//! Facts about an agent that its `Hello` lacks.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct AgentSite {
     pub machine: Option<String>,
     /// Hours in which the GPU is lent; `None` if it always is.
     pub hours: Option<LentHours>,
-    /// Measurements by the check of the GPU; none before version 0.8.0.
+    /// Measurements by the check of the GPU.
     #[serde(default)]
     pub host_link: HostLink,
     /// Memory of a whole machine that is not available, with that of all jobs; `None` for a part of a machine.

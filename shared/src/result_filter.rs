@@ -2,11 +2,15 @@
 
 use std::str::FromStr;
 
+use fleetune_spec::job_kind::JobKind;
+use serde::{Deserialize, Serialize};
+
 use crate::ArtifactKind;
 use crate::view::JobSummary;
 
 /// Kind of a job's result, as lists name it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ResultKind {
     /// Adapter for a base model.
     Adapter,
@@ -24,8 +28,14 @@ impl ResultKind {
     /// Returns the kind of a listed job's result; `None` if the line has no result.
     #[must_use]
     pub fn of(job: &JobSummary) -> Option<Self> {
-        match job.artifact.as_ref()?.kind {
-            _ if job.kind().makes_rows() => Some(Self::Rows),
+        Self::of_artifact(job.kind(), job.artifact.as_ref()?.kind)
+    }
+
+    /// Returns the kind of the result that a job has stored; `None` for a checkpoint.
+    #[must_use]
+    pub fn of_artifact(job: JobKind, artifact: ArtifactKind) -> Option<Self> {
+        match artifact {
+            _ if job.makes_rows() => Some(Self::Rows),
             ArtifactKind::Adapter => Some(Self::Adapter),
             ArtifactKind::Model => Some(Self::Model),
             ArtifactKind::Report => Some(Self::Report),
@@ -54,8 +64,8 @@ impl FromStr for ResultKind {
     }
 }
 
-/// Conditions on results that a `JobFilter` lacks. The default accepts all results.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Conditions of a `JobFilter` on results. The default accepts all results.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultFilter {
     /// Accepted kinds; all kinds if the list is empty.
     pub kinds: Vec<ResultKind>,
@@ -72,12 +82,12 @@ impl ResultFilter {
         *self == Self::default()
     }
 
-    /// Returns whether a listed job has a result that meets all conditions.
+    /// Returns whether a result meets all conditions. `ended_ms` is the end of its job.
     #[must_use]
-    pub fn passes(&self, job: &JobSummary) -> bool {
-        ResultKind::of(job).is_some_and(|it| self.kinds.is_empty() || self.kinds.contains(&it))
-            && self.since_ms.is_none_or(|since| job.ended_ms.is_some_and(|end| end >= since))
-            && self.before_ms.is_none_or(|before| job.ended_ms.is_some_and(|end| end < before))
+    pub fn passes(&self, kind: Option<ResultKind>, ended_ms: Option<u64>) -> bool {
+        (self.kinds.is_empty() || kind.is_some_and(|kind| self.kinds.contains(&kind)))
+            && self.since_ms.is_none_or(|since| ended_ms.is_some_and(|end| end >= since))
+            && self.before_ms.is_none_or(|before| ended_ms.is_some_and(|end| end < before))
     }
 }
 
@@ -109,9 +119,9 @@ mod tests {
         let passing = |words: &[&str]| {
             let kinds = words.iter().map(|word| word.parse().unwrap()).collect();
             let filter = ResultFilter { kinds, ..ResultFilter::default() };
-            jobs.each_ref().map(|job| filter.passes(job))
+            jobs.each_ref().map(|job| filter.passes(ResultKind::of(job), job.ended_ms))
         };
-        assert_eq!(passing(&[]), [true, true, true, false]);
+        assert_eq!(passing(&[]), [true; 4]);
         assert_eq!(passing(&["report"]), [false, true, false, false]);
         assert_eq!(passing(&["adapter", "rows"]), [true, false, true, false]);
         assert!("lora".parse::<ResultKind>().unwrap_err().contains("adapter, model, report, rows"));
@@ -119,9 +129,8 @@ mod tests {
 
     #[test]
     fn a_result_is_either_before_or_since_a_time() {
-        let job = line("train", Some(ArtifactKind::Adapter));
         let passes = |since_ms, before_ms| {
-            ResultFilter { kinds: Vec::new(), since_ms, before_ms }.passes(&job)
+            ResultFilter { kinds: Vec::new(), since_ms, before_ms }.passes(None, Some(50))
         };
         assert_eq!([passes(Some(50), None), passes(None, Some(50))], [true, false]);
         assert_eq!([passes(Some(51), None), passes(None, Some(51))], [false, true]);

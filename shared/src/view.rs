@@ -16,6 +16,7 @@ use crate::host_link::HostLink;
 pub use crate::job_phase::JobPhase;
 use crate::main_score::MainScore;
 use crate::result_check::ResultCheck;
+use crate::result_filter::ResultFilter;
 use crate::{
     Accuracy, AgentName, Annotation, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize,
     Device, Estimate, FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec,
@@ -590,6 +591,10 @@ pub struct JobFilter {
     /// Only jobs with a stored result. Their [`JobSummary::artifact`] and
     /// [`JobSummary::lineage`] are set.
     pub results: bool,
+    /// With `results`: conditions on the result.
+    pub wanted: ResultFilter,
+    /// With `results`: all that the caller may read. Otherwise only an admin gets those of others.
+    pub shared: bool,
     /// Only jobs that have all these tags, and that the caller may read.
     pub tags: Vec<String>,
 }

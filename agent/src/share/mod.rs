@@ -239,13 +239,6 @@ impl Blobs for BlobServer {
         Err(no_uploads())
     }
 
-    async fn outline(
-        &self,
-        request: Request<v1::OutboardRequest>,
-    ) -> Result<Response<v1::OutboardReply>, Status> {
-        self.outboard(request).await
-    }
-
     async fn outboard(
         &self,
         request: Request<v1::OutboardRequest>,

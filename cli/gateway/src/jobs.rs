@@ -104,7 +104,7 @@ struct Settings {
 }
 
 /// The key of a recipe that says whether its job takes images, which the closed [`LoopView`] cannot.
-/// The other keys are skipped, since they may be those of a later version.
+/// The other keys are skipped.
 #[derive(Deserialize)]
 struct RecipeVision {
     vision: Option<IgnoredAny>,

@@ -51,7 +51,7 @@ pub(crate) use group_query::GroupQuery;
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;
 pub(crate) use links::{FolderLink, coordinator_folder, local_folders, local_rosters};
-pub(crate) use listing::{jobs_where, matching_jobs};
+pub(crate) use listing::jobs_where;
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use long_phases::LongPhases;

@@ -10,7 +10,6 @@ use fleetune_shared::view::{JobFilter, JobSummary};
 use fleetune_shared::view_query::{Candidates, FoundName, GroupKind, Importances, NameQuery};
 use fleetune_shared::{JobId, JobLookup, JobRef, RefPrecedence, SweepView, Weights};
 
-use super::listing::matching_jobs;
 use super::meaning::Meaning;
 use super::{is_foreign, own_user};
 use crate::Failure;
@@ -151,7 +150,7 @@ async fn look_up(
         JobLookup::Named(name) => {
             let user = unknown_caller(client);
             let filter = JobFilter { name: Some(name), user, own: true, ..JobFilter::default() };
-            let jobs = matching_jobs(client, filter).await?.jobs;
+            let jobs = client.jobs(filter).await?.jobs;
             let Some(newest) = jobs.first() else { return Ok(None) };
             let earlier = jobs.get(1).map(|it| it.id);
             let meaning =

@@ -1,17 +1,18 @@
 //! Paged lists of jobs. The cost of a page depends on its length, not on the number of jobs.
-//! A filter by sweep, name or tag visits the jobs that have it.
+//! A filter by sweep, name or tag visits the jobs that have it, and a condition on results all results.
 //!
 //! The last steps of running jobs are not replicated: the caller adds them.
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::result_filter::ResultKind;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary, JobView};
 use fleetune_shared::{Artifact, JobId};
 use imbl::OrdSet;
 
 use crate::Liveness;
 use crate::explain::ExplainContext;
-use crate::state::{Job, State};
+use crate::state::{Job, Phase, State};
 use crate::view::{listed, result, summary, whole};
 
 /// Maximum number of jobs on a page.
@@ -123,7 +124,7 @@ fn matching(
     let is_by_owner = filter.own || filter.user.is_some();
     let passes = |job: &Job| {
         is_wanted(&job.shown_phase())
-            && (job.has_result() || !filter.results)
+            && (!filter.results || has_wanted_result(job, filter, can_read))
             && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
             && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
             && (filter.tags.is_empty() || (job.annotation.has_tags(&filter.tags) && can_read(job)))
@@ -136,6 +137,9 @@ fn matching(
         (None, Some(name)) => vec![state.lists().named(name).filter(passing).collect()],
         (None, None) if !filter.tags.is_empty() => {
             vec![state.lists().tagged(&filter.tags[0]).into_iter().filter(passing).collect()]
+        }
+        (None, None) if filter.results && (filter.shared || !filter.wanted.is_empty()) => {
+            vec![state.results().into_iter().filter(passing).collect()]
         }
         (None, None) if is_by_owner => {
             let users = state.lists().of_users(filter.user.as_deref()).into_iter();
@@ -152,6 +156,15 @@ fn matching(
             .map(|phase| if filter.results { state.results() } else { state.listed_in(phase) })
             .collect(),
     }
+}
+
+/// Returns whether a job has a stored result that a filter of results lists.
+fn has_wanted_result(job: &Job, filter: &JobFilter, can_read: &dyn Fn(&Job) -> bool) -> bool {
+    let Phase::Succeeded { artifact, .. } = &job.phase else { return false };
+    let kind = ResultKind::of_artifact(job.spec.kind(), artifact.kind);
+    job.has_result()
+        && filter.wanted.passes(kind, job.ended_ms)
+        && (!filter.shared || can_read(job))
 }
 
 /// Estimates the encoded size of a job summary, in bytes.

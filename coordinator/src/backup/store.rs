@@ -17,7 +17,6 @@ use fleetune_shared::BlobHash;
 use super::BackupError;
 use super::disk::{create_file, has_only, hash_of, make_private, sync_paths};
 use super::format::{Index, LOCK, MANIFEST, Manifest, NEXT_MANIFEST, NamedFile, blobs_in};
-use super::holdings::ROLLED_BACK;
 use crate::history;
 use crate::missing::found;
 
@@ -196,10 +195,6 @@ impl Store {
 
     /// Makes a new folder that of a cluster, before any content arrives.
     pub(super) fn claim(&mut self, start: &v1::BackupStart) -> Result<(), BackupError> {
-        // A coordinator that compares no points has no epochs either.
-        if start.point.is_none() && self.point()?.is_some_and(|point| point.epoch != 0) {
-            return Err(BackupError::refused(&self.folder, ROLLED_BACK));
-        }
         if self.manifest.is_none() {
             let manifest = Manifest::new(start.cluster.clone(), None, None);
             self.manifest.insert(manifest).write(&self.folder)?;

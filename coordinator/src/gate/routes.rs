@@ -30,9 +30,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
             allow(Open::AgentsAnd(Submitter), "upload files")
         }
-        "Blobs/Get" | "Blobs/Outboard" | "Blobs/Outline" => {
-            allow(Open::AgentsAnd(Viewer), "download files")
-        }
+        "Blobs/Get" | "Blobs/Outboard" => allow(Open::AgentsAnd(Viewer), "download files"),
         "Downloads/Turn" => allow(Open::Agents, "download base models"),
 
         "Cluster/Join" => allow(Open::All, "join"),

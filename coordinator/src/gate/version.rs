@@ -36,7 +36,7 @@ mod tests {
     fn without_a_number_only_the_routes_of_agents_are_open() {
         let mut headers = HeaderMap::new();
         let of_agents = "Access/Ping Access/Enroll Access/CheckAgent Agents/Session AgentSites/Report \
-            Blobs/Stat Blobs/Put Blobs/PutSmall Blobs/Get Blobs/Outboard Blobs/Outline Downloads/Turn \
+            Blobs/Stat Blobs/Put Blobs/PutSmall Blobs/Get Blobs/Outboard Downloads/Turn \
             Serving/Tunnel Judges/Grade Fleet/Pause";
         for method in of_agents.split(' ') {
             assert!(require_protocol(method, &headers).is_ok(), "{method}");

@@ -74,7 +74,6 @@ service!(blobs_server::Blobs for Blobs {
     stat(v1::StatRequest) -> v1::StatReply;
     put(Streaming<v1::PutPart>) -> v1::PutReply;
     put_small(v1::PutSmallRequest) -> v1::PutReply;
-    outline(v1::OutboardRequest) -> v1::OutboardReply;
     outboard(v1::OutboardRequest) -> v1::OutboardReply;
     get(v1::GetRequest) -> Chunks as GetStream;
 });
@@ -144,10 +143,6 @@ impl Blobs {
         spawn_blocking(put).await??;
         self.coordinator.copy_upload(&files).await?;
         Ok(v1::PutReply {})
-    }
-
-    async fn outline(&self, call: Call<v1::OutboardRequest>) -> Reply<v1::OutboardReply> {
-        self.outboard(call).await
     }
 
     async fn outboard(&self, call: Call<v1::OutboardRequest>) -> Reply<v1::OutboardReply> {

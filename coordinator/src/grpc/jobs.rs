@@ -39,8 +39,7 @@ pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
 
 async fn list(coordinator: Arc<Coordinator>, call: Call<JobFilter>) -> Reply<JobPage> {
     let Call { caller, request: filter, .. } = call;
-    // Results are visible to their owner only.
-    let own = filter.own || (filter.results && !caller.is_admin());
+    let own = filter.own || (filter.results && !filter.shared && !caller.is_admin());
     let user = caller.user().filter(|_| own).map(ToString::to_string).or(filter.user);
     let filter = JobFilter { user, ..filter };
     views::read(&coordinator, &caller, move |views| views.page(&filter)).await

@@ -51,32 +51,24 @@ impl ResultsQuery {
 }
 
 /// Returns the results on the page of a query, and the number of those on all pages.
-fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<JobSummary>, u64) {
+fn page(views: &Views<'_>, query: &ResultsQuery, wanted: ResultFilter) -> (Vec<JobSummary>, u64) {
     let caller = views.caller;
     let is_own_only = !caller.is_admin() && !query.shared;
     let mut filter = JobFilter {
         results: true,
+        wanted,
+        shared: query.shared,
         user: caller.user().filter(|_| is_own_only).map(ToString::to_string),
         tags: words(&query.tag).map(Into::into).collect(),
         ..JobFilter::default()
     };
-    let keeps_all = wanted.is_empty() && (is_own_only || caller.is_admin());
     let limit = query.limit.unwrap_or(FOUND_MAX).min(FOUND_MAX) as usize;
-    let (mut shown, mut found) = (Vec::new(), 0);
+    let mut found = Vec::new();
     loop {
         let JobPage { jobs, total, next } = views.page(&filter);
-        // The line of a job that the visitor may not read has no result, and so never passes.
-        for job in jobs.into_iter().filter(|job| wanted.passes(job)) {
-            if found >= query.offset && shown.len() < limit {
-                shown.push(job);
-            }
-            found += 1;
-        }
-        if keeps_all && shown.len() == limit {
-            return (shown, total);
-        }
-        if next.is_none() {
-            return (shown, found as u64);
+        found.extend(jobs);
+        if next.is_none() || found.len() >= query.offset.saturating_add(limit) {
+            return (found.into_iter().skip(query.offset).take(limit).collect(), total);
         }
         filter.after = next;
     }
@@ -86,7 +78,7 @@ fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<
 pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let now_ms = views.coordinator.clock.now_ms();
-        let (jobs, total) = page(views, &query, &query.wanted(now_ms)?);
+        let (jobs, total) = page(views, &query, query.wanted(now_ms)?);
         let names = |job: &JobSummary| match &job.model_name {
             Some(model) => json!({"model": model, "data": job.data_names}),
             None => Value::Null,

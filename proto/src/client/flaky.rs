@@ -83,13 +83,6 @@ impl Blobs for Flaky {
         Ok(Response::new(v1::PutReply {}))
     }
 
-    async fn outline(
-        &self,
-        request: Request<v1::OutboardRequest>,
-    ) -> Result<Response<v1::OutboardReply>, Status> {
-        self.outboard(request).await
-    }
-
     async fn outboard(
         &self,
         request: Request<v1::OutboardRequest>,

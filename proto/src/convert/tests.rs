@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::recipe::CheckpointingLevel;
+use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
     JobFilter, JobPage, JobPhase, JobSummary, JobView, OomRetryKind, OomRetryView, Verdict,
@@ -295,6 +296,8 @@ fn views_survive_the_wire() {
         user: Some("ann".into()),
         name: Some("trial".into()),
         results: true,
+        wanted: ResultFilter { kinds: vec![ResultKind::Rows], since_ms: Some(1), before_ms: None },
+        shared: true,
         tags: vec!["v2".into()],
     };
     assert_eq!(replied(&filter), filter);

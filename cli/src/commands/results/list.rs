@@ -1,13 +1,8 @@
 //! `fleetune adapters list`.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use clap::Args;
-use fleetune_proto::Client;
-use fleetune_shared::Role;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
-use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase};
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
@@ -15,7 +10,6 @@ use crate::commands::options::length::Length;
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::fleet::{jobs_where, matching_jobs};
 use crate::output::{AdapterList, PrunedList, now_ms};
 
 /// List the results of jobs that succeeded, newest first
@@ -62,22 +56,16 @@ impl List {
         let wanted =
             ResultFilter { kinds: self.kinds, since_ms: self.since, before_ms: self.ended_before };
         let is_filtered = user.is_some() || !self.tags.is_empty() || !wanted.is_empty();
-        let asks_for_others = self.shared || user.is_some();
-        let stored =
-            JobFilter { limit, user, tags: self.tags, results: true, ..JobFilter::default() };
-        let page = match wanted.is_empty() {
-            true => Box::pin(matching_jobs(&client, stored.clone())).await?,
-            false => Box::pin(jobs_where(&client, stored.clone(), |it| wanted.passes(it))).await?,
+        let filter = JobFilter {
+            results: true,
+            shared: self.shared || user.is_some(),
+            tags: self.tags,
+            wanted,
+            user,
+            limit,
+            ..JobFilter::default()
         };
-        let (mut jobs, mut total) = (page.jobs, page.total);
-        if asks_for_others {
-            let mut shared = Box::pin(shared_results(&client, stored)).await?;
-            shared.retain(|job| wanted.passes(job));
-            total += shared.len() as u64;
-            jobs.extend(shared);
-            jobs.sort_by_key(|job| Reverse(job.id));
-            jobs.truncate(limit.map_or(usize::MAX, |limit| limit as usize));
-        }
+        let JobPage { jobs, total, .. } = Box::pin(client.jobs(filter)).await?;
         output.show_list(&AdapterList(&jobs), is_filtered && total == 0)?;
         let more = total.saturating_sub(jobs.len() as u64);
         if more > 0 {
@@ -88,29 +76,6 @@ impl List {
     }
 }
 
-/// Returns the readable jobs of other users that the coordinator leaves out of a list of results,
-/// with their results. An admin's list leaves out none.
-async fn shared_results(client: &Client, stored: JobFilter) -> Result<Vec<JobSummary>, Failure> {
-    let caller = match Box::pin(client.identity()).await? {
-        Some((name, role)) if role != Role::Admin && stored.user.as_ref() != Some(&name) => name,
-        _ => return Ok(Vec::new()),
-    };
-    let phases = vec![JobPhase::Succeeded];
-    let succeeded = JobFilter { phases, results: false, limit: None, ..stored };
-    let is_shared = |job: &JobSummary| !job.private && job.user != caller;
-    let mut lines = jobs_where(client, succeeded, is_shared).await?.jobs;
-    let ids = Vec::from_iter(lines.iter().map(|job| job.id));
-    let details = client.readable_jobs(&ids).await?;
-    let mut details = BTreeMap::from_iter(details.into_iter().map(|it| (it.id, it)));
-    for line in &mut lines {
-        if let Some(job) = details.remove(&line.id) {
-            line.artifact = job.artifact;
-            line.lineage = job.lineage;
-        }
-    }
-    Ok(lines)
-}
-
 /// Lists the stored checkpoints of the newest pruned trials that the user may read.
 async fn list_pruned(context: &Context, length: Length, user: &UserFilter) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
@@ -118,7 +83,7 @@ async fn list_pruned(context: &Context, length: Length, user: &UserFilter) -> Re
     let user = user.name(&client).await?;
     let is_filtered = user.is_some();
     let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, user, ..JobFilter::default() };
-    let page = matching_jobs(&client, filter).await?;
+    let page = client.jobs(filter).await?;
     let ids: Vec<_> = page.jobs.iter().map(|job| job.id).collect();
     let list = PrunedList(client.readable_jobs(&ids).await?);
     output.show_list(&list, is_filtered && page.total == 0)?;

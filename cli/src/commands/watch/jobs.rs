@@ -16,7 +16,7 @@ use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::fleet::{Awaited, jobs_where, matching_jobs, show_jobs, sweep_name, wait};
+use crate::fleet::{Awaited, jobs_where, show_jobs, sweep_name, wait};
 use crate::output::{JobList, Mode, Output, now_ms};
 
 /// List jobs.
@@ -110,7 +110,7 @@ impl LocalFilter {
     /// Returns the jobs that pass both this filter and the coordinator's.
     async fn page(&self, client: &Client, filter: JobFilter) -> Result<JobPage, Failure> {
         if self.is_empty() {
-            return matching_jobs(client, filter).await;
+            return Ok(client.jobs(filter).await?);
         }
         jobs_where(client, filter, |job| self.passes(job)).await
     }

@@ -587,6 +587,33 @@ fn jobs_are_listed_by_user_and_name() {
 }
 
 #[test]
+fn results_are_listed_by_kind_end_and_reader() {
+    use fleetune_shared::result_filter::{ResultFilter, ResultKind};
+
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let [_, last] = ["ann", "bob"].map(|user| {
+        let id = fleet.submit(JobSpec { user: user.into(), ..needs(1.0) });
+        fleet.settle();
+        fleet.start(id);
+        fleet.now_ms += 1_000;
+        fleet.finish(id);
+        id
+    });
+    let listed = |wanted, shared| {
+        let filter = JobFilter { results: true, wanted, shared, ..JobFilter::default() };
+        let page = list::page_for(&fleet.state, &fleet.liveness, &filter, &|job| job.id != last);
+        assert_eq!(page.total, page.jobs.len() as u64);
+        page.jobs.iter().map(|job| job.id.0).collect::<Vec<_>>()
+    };
+    let (all, ended_ms) = (ResultFilter::default, fleet.job(last).ended_ms);
+    assert_eq!(listed(ResultFilter { kinds: vec![ResultKind::Adapter], ..all() }, false), [2, 1]);
+    assert_eq!(listed(ResultFilter { kinds: vec![ResultKind::Rows], ..all() }, false), [0; 0]);
+    assert_eq!(listed(ResultFilter { since_ms: ended_ms, ..all() }, false), [2]);
+    assert_eq!(listed(ResultFilter { before_ms: ended_ms, ..all() }, false), [1]);
+    assert_eq!(listed(all(), true), [1]);
+}
+
+#[test]
 fn the_queue_is_listed_in_the_order_of_turns() {
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let jobs =

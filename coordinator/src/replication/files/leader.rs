@@ -65,7 +65,6 @@ fn compare(
     copy: v1::FilePrefix,
     bytes_max: u64,
 ) -> io::Result<Option<Difference>> {
-    // A later version may copy more kinds of files.
     let Some(file) = CopiedFile::parse(&copy.name) else { return Ok(None) };
     let Some(own) = access::open(coordinator, &file)? else { return Ok(None) };
     Ok(match own.starts_with(&copy)? {

@@ -65,7 +65,6 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Blobs/PutSmall", none(), "soagc", false),
         ("Blobs/Get", blob(), READERS, false),
         ("Blobs/Outboard", blob(), READERS, false),
-        ("Blobs/Outline", blob(), READERS, false),
         ("Bookings/Book", none(), "soac", true),
         ("Bookings/List", none(), USERS, false),
         ("Bookings/Get", none(), USERS, false),

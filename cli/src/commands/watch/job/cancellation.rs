@@ -8,7 +8,6 @@ use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
 use crate::Failure;
-use crate::fleet::matching_jobs;
 use crate::output::{Output, numbered_jobs, sanitize_line};
 
 /// Phases of the jobs that have not ended.
@@ -49,7 +48,7 @@ impl Cancellation {
         let phases = if phases.is_empty() { UNENDED.into() } else { phases.clone() };
         let asked =
             JobFilter { phases, user: user.clone(), sweep: sweep.clone(), ..JobFilter::default() };
-        let jobs = matching_jobs(client, asked).await?.jobs;
+        let jobs = client.jobs(asked).await?.jobs;
         let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
         let sweeps = client.sweep_page(&unfinished).await?;
         let sweeps = sweeps.map(|it| OpenSweep { name: it.name, user: it.user });

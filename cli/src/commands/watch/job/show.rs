@@ -77,8 +77,7 @@ impl Show {
     }
 }
 
-/// Returns the latest sample answers of a job. Only a job with rewards or an environment has any, and
-/// the coordinators of earlier releases do not know the request.
+/// Returns the latest sample answers of a job. Only a job with rewards or an environment has any.
 async fn samples_of(client: &Client, job: &JobView) -> Result<Option<Samples>, ClientError> {
     let recipe = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
     let is_scored = recipe.is_ok_and(|recipe| {

@@ -102,13 +102,6 @@ impl Blobs for Holder {
         Err(Status::unimplemented("not asked here"))
     }
 
-    async fn outline(
-        &self,
-        request: Request<v1::OutboardRequest>,
-    ) -> Result<Response<v1::OutboardReply>, Status> {
-        self.outboard(request).await
-    }
-
     async fn outboard(
         &self,
         _: Request<v1::OutboardRequest>,
