@@ -51,12 +51,7 @@ pub(super) async fn pause(
         call.caller.require(Role::Admin, "pause other agents")?;
     }
     let command = Command::Pause { agent: agent.clone(), paused };
-    let mut view = update(&coordinator, &call.caller, agent, command).await?;
-    // Only users may see who has booked a GPU.
-    if matches!(call.caller.identity(), Identity::Agent(_)) {
-        view.booking = None;
-    }
-    Ok(view)
+    update(&coordinator, &call.caller, agent, command).await
 }
 
 /// Removes an agent. Returns an error if it is connected.

@@ -15,6 +15,8 @@ use fleetune_shared::view::{
 };
 use fleetune_shared::{PipelineView, Requirements, SweepView, TrialView};
 
+use super::identity::Identity;
+
 /// Text in place of an error message, which may quote a recipe or a row.
 pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the message";
 /// Text in place of a reason that quotes requirements or an error message.
@@ -150,10 +152,9 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
     }
 }
 
-/// Returns an agent as users who are not admins see it.
-pub(super) fn agent(mut agent: AgentView) -> AgentView {
-    // The booking is already as its reader may see it. The host memory of other programs is public, as their
-    // memory on the GPU is.
+/// Returns an agent as a reader who is no admin sees it.
+pub(super) fn agent(mut agent: AgentView, reader: &Identity) -> AgentView {
+    // The host memory of other programs is public, as their memory on the GPU is.
     let AgentView {
         name: _,
         version: _,
@@ -165,12 +166,17 @@ pub(super) fn agent(mut agent: AgentView) -> AgentView {
         jobs: _,
         accuracy: _,
         temporary: _,
-        booking: _,
         relative_speed: _,
         host_link: _,
         needed_upgrade: _,
+        // Partly public.
+        booking,
         offer,
     } = &mut agent;
+    // Only users may see who has booked a GPU.
+    if matches!(reader, Identity::Agent(_)) {
+        *booking = None;
+    }
     // Any user who knows the hash of a file can name it in a job.
     offer.blobs_cached.clear();
     agent

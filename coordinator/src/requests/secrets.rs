@@ -73,8 +73,7 @@ pub(super) fn hidden_job_spec(spec: JobSpec) -> Result<JobSpec, Error> {
 pub(super) fn hidden_sweep_spec(mut spec: SweepSpec) -> SweepSpec {
     let values = spec.inputs.iter_mut().flat_map(|inputs| &mut inputs.values);
     values.for_each(|(key, value)| hide_value(key, value));
-    let recipe = spec.recipe.clone().with_placeholders();
-    SweepSpec { recipe, ..spec }
+    SweepSpec { recipe: spec.recipe.with_placeholders(), ..spec }
 }
 
 /// Returns a job that resumes or retries `earlier` for the same owner, with the secrets of `earlier`.
@@ -101,8 +100,7 @@ pub(super) fn restored_sweep(mut spec: SweepSpec, stored: &SweepSpec) -> SweepSp
             originals.values.get(key).into_iter().for_each(|it| restore_value(key, value, it));
         }
     }
-    let keys = spec.recipe.clone().with_secrets_of(&stored.recipe);
-    SweepSpec { recipe: keys, ..spec }
+    SweepSpec { recipe: spec.recipe.with_secrets_of(&stored.recipe), ..spec }
 }
 
 /// Returns an error if a submitted recipe has a placeholder.

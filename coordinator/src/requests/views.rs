@@ -406,7 +406,11 @@ impl<'a> Views<'a> {
             agent.offer.allowed_rewards = without_keys(agent.offer.allowed_rewards);
             self.complete_agent(&mut agent);
             agent.vram_bytes_available = agent.free_memory().unwrap_or_default();
-            if self.caller.is_admin() { agent } else { public::agent(agent) }
+            if self.caller.is_admin() {
+                agent
+            } else {
+                public::agent(agent, self.caller.identity())
+            }
         };
         view::agents(&self.state, &self.liveness).into_iter().map(visible).collect()
     }

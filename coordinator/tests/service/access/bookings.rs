@@ -1,7 +1,5 @@
 //! Bookings on a fleet with logins.
 
-use std::time::Duration;
-
 use fleetune_proto::ErrorCode;
 use fleetune_proto::client::REQUEST_ID_HEADER;
 use fleetune_proto::client::bookings::Bookings;
@@ -10,7 +8,16 @@ use fleetune_shared::{Offer, Role};
 
 use super::{KEY, Sender};
 use crate::agent::{FakeAgent, offer};
-use crate::rig::{GIB, Rig};
+use crate::rig::{GIB, Rig, until};
+
+/// Joins an agent whose GPU can be booked.
+async fn bookable_desk(rig: &Rig) -> (Sender, FakeAgent) {
+    let desk = Sender::agent(rig, "desk", KEY).await;
+    let bookable = Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer(GIB) };
+    let agent = FakeAgent::join_by(&desk.client, "desk", (KEY, 0), bookable, &[]).await.unwrap();
+    until("the agent is listed", async || !rig.client().agents().await.unwrap().is_empty()).await;
+    (desk, agent)
+}
 
 #[tokio::test]
 async fn a_booking_is_made_once_and_belongs_to_its_user() {
@@ -22,12 +29,7 @@ async fn a_booking_is_made_once_and_belongs_to_its_user() {
     let refused = Bookings(&ann.client).book(&request).await.unwrap_err();
     assert!(refused.message.contains("--label bookable"), "{}", refused.message);
 
-    let desk = Sender::agent(&rig, "desk", KEY).await;
-    let bookable = Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer(GIB) };
-    let _agent = FakeAgent::join_by(&desk.client, "desk", (KEY, 0), bookable, &[]).await.unwrap();
-    while rig.client().agents().await.unwrap().is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let (_desk, _agent) = bookable_desk(&rig).await;
     let body = serde_json::to_vec(&request).unwrap();
     for _ in 0..2 {
         ann.send("Bookings/Book", &body, &[(REQUEST_ID_HEADER, "again")]).await.rest().await;
@@ -51,4 +53,20 @@ async fn a_booking_is_made_once_and_belongs_to_its_user() {
         Bookings(&ann.client).get(BookingId(2)).await.unwrap_err().code,
         ErrorCode::NotFound
     );
+}
+
+#[tokio::test]
+async fn users_see_who_has_booked_a_gpu_and_its_agent_does_not() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let vic = Sender::user(&rig, "vic", Role::Viewer).await;
+    let (desk, _agent) = bookable_desk(&rig).await;
+    let request = BookingRequest { duration_ms: 3_600_000, ..Default::default() };
+    Bookings(&ann.client).book(&request).await.unwrap();
+    let booking = async || vic.client.agents().await.unwrap().remove(0).booking;
+    until("the GPU is booked", async || booking().await.is_some()).await;
+
+    let reply = desk.client.pause(&"desk".parse().unwrap(), false).await.unwrap();
+    assert_eq!(reply.booking, None);
+    assert_eq!(booking().await.unwrap().user, "ann");
 }
