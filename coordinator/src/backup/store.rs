@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::{BlobFolder, CHUNK_BYTES, create_private};
@@ -39,7 +40,8 @@ pub(super) struct Store {
     incoming: PathBuf,
     manifest: Option<Manifest>,
     places: HashMap<BlobHash, Place>,
-    _lock: File,
+    /// `None` until [`Store::claim`] if the folder has no lock file, so that a refusal leaves none.
+    lock: Option<File>,
 }
 
 /// Content that is being received.
@@ -52,7 +54,7 @@ pub(super) struct Incoming {
 }
 
 impl Store {
-    /// Opens and locks a folder that is missing, is empty, or has a backup.
+    /// Opens a folder that is missing, is empty, or has a backup. Writes nothing.
     pub(super) fn open(folder: &Path) -> Result<Self, BackupError> {
         if Manifest::read(folder)?.is_none() && !has_only(folder, &[LOCK, NEXT_MANIFEST])? {
             let why = format!(
@@ -67,16 +69,17 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        make_private(folder)?;
-        let lock = create_file(&folder.join(LOCK))?;
-        check_lock(folder, lock.try_lock())?;
+        let path = folder.join(LOCK);
+        let lock = found(OpenOptions::new().write(true).open(&path));
+        let lock = lock.map_err(BackupError::io("open", &path))?;
+        lock.iter().try_for_each(|lock| check_lock(folder, lock.try_lock()))?;
         Ok(Self {
             folder: folder.to_owned(),
             blobs: blobs_in(folder),
             incoming: folder.join("incoming"),
             manifest: Manifest::read(folder)?,
             places: HashMap::new(),
-            _lock: lock,
+            lock,
         })
     }
 
@@ -193,8 +196,12 @@ impl Store {
         Ok(messages)
     }
 
-    /// Makes a new folder that of a cluster, before any content arrives.
+    /// Locks the folder, and makes a new one that of a cluster, before any content arrives.
     pub(super) fn claim(&mut self, start: &v1::BackupStart) -> Result<(), BackupError> {
+        make_private(&self.folder)?;
+        if self.lock.is_none() {
+            self.lock = Some(create_lock(&self.folder)?);
+        }
         if self.manifest.is_none() {
             let manifest = Manifest::new(start.cluster.clone(), None, None);
             self.manifest.insert(manifest).write(&self.folder)?;
@@ -300,11 +307,23 @@ pub(super) fn check_lock(
     locked: Result<(), TryLockError>,
 ) -> Result<(), BackupError> {
     locked.map_err(|error| match error {
-        TryLockError::WouldBlock => {
-            BackupError::refused(folder, "another backup or restore uses the folder; wait for it")
-        }
+        TryLockError::WouldBlock => in_use(folder),
         TryLockError::Error(source) => BackupError::io("lock", folder)(source),
     })
+}
+
+/// Creates and locks the lock file. If it exists, another run has begun since the folder was read.
+fn create_lock(folder: &Path) -> Result<File, BackupError> {
+    let path = folder.join(LOCK);
+    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
+        Ok(lock) => check_lock(folder, lock.try_lock()).map(|()| lock),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(in_use(folder)),
+        Err(error) => Err(BackupError::io("create", &path)(error)),
+    }
+}
+
+fn in_use(folder: &Path) -> BackupError {
+    BackupError::refused(folder, "another backup or restore uses the folder; wait for it")
 }
 
 fn size(path: &Path) -> Result<u64, BackupError> {

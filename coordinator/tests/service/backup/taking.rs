@@ -9,7 +9,7 @@ use std::task::Poll;
 
 use fleetune_coordinator::{BackupProgress, back_up};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{ArtifactKind, JobSelection};
+use fleetune_shared::{ArtifactKind, JobSelection, Role};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -18,6 +18,7 @@ use super::{
     MIB, assert_served, blob_path, flip_last_byte, names_in, start_restored,
     start_without_retention, submit_with, take, try_restore,
 };
+use crate::access::Sender;
 use crate::agent::{FakeAgent, checkpoint, started};
 use crate::cluster::{Cluster, until};
 use crate::rig::{GIB, Rig, artifact};
@@ -198,4 +199,23 @@ async fn a_folder_of_another_fleet_with_other_content_or_in_use_is_refused() {
     back_up(&rig.client(), backup, false, second).await.unwrap();
     assert!(refusal(&other).await.contains("another fleet"));
     assert_eq!(try_restore(backup, TempDir::new().unwrap().path()).unwrap().jobs, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_backup_writes_nothing() {
+    let (rig, other) = (Rig::start_secured().await, Rig::start().await);
+    let parent = TempDir::new().unwrap();
+    let backup = parent.path().join("backup");
+    let viewer = Sender::user(&rig, "vic", Role::Viewer).await;
+    let error = back_up(&viewer.client, &backup, false, |_| {}).await.unwrap_err();
+    assert!(error.to_string().contains("back up"), "{error}");
+    assert!(!backup.exists());
+
+    // A copy of a backup may lack the lock file.
+    take(&rig, &backup).await;
+    fs::remove_file(backup.join("backup.lock")).unwrap();
+    let before = names_in(&backup);
+    let error = back_up(&other.client(), &backup, false, |_| {}).await.unwrap_err();
+    assert!(error.to_string().contains("another fleet"), "{error}");
+    assert_eq!(names_in(&backup), before);
 }
