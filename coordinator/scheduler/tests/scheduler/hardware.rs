@@ -1,10 +1,10 @@
 //! Placement and defaults that depend on an agent's hardware and cache.
 
 use crate::calibration::ten_steps;
-use crate::scenario::{Fleet, GIB, asks, gpu, needs, offer, pipeline_commands};
+use crate::scenario::{Fleet, GIB, asks, gpu, needs, offer};
 use fleetune_estimate::estimate_work;
 use fleetune_scheduler::state::{Command, StageStart, Submitted};
-use fleetune_scheduler::{admit, explain};
+use fleetune_scheduler::{admit, explain, pipeline};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Device, EvalSpec, Input, InputRole, JobId, JobSpec,
@@ -115,12 +115,10 @@ fn the_merge_of_a_run_with_images_counts_the_tower_in_a_pipeline_too() {
     let admitted = admit::pipeline(&fleet.state, (*spec).clone()).unwrap();
     let (request, now_ms) = (RequestId("p".into()), fleet.now_ms);
     fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
-    for command in pipeline_commands(&fleet.state, now_ms) {
-        fleet.apply(command).reply.unwrap();
-    }
+    fleet.advance_pipelines();
     fleet.settle();
     fleet.finish(JobId(1));
-    let next = pipeline_commands(&fleet.state, now_ms);
+    let next = pipeline::steps(&fleet.state, now_ms).concat();
     let [Command::BeginStage { start: StageStart::Job { spec }, .. }] = &next[..] else {
         panic!("{next:?}")
     };

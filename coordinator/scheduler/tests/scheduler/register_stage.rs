@@ -16,7 +16,7 @@ use fleetune_shared::{
 };
 use serde_json::json;
 
-use crate::scenario::{Fleet, model, needs, pipeline_commands};
+use crate::scenario::{Fleet, model, needs};
 
 /// Returns a fleet in which job 1 runs for the pipeline `p`.
 fn running() -> Fleet {
@@ -42,9 +42,7 @@ fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
 }
 
 fn advance(fleet: &mut Fleet) {
-    for command in pipeline_commands(&fleet.state, fleet.now_ms) {
-        fleet.apply(command).reply.unwrap();
-    }
+    fleet.advance_pipelines();
     fleet.settle();
 }
 

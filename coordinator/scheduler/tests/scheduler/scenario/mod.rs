@@ -26,12 +26,6 @@ use fleetune_shared::{
 pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) const LEASE_MS: u64 = 10_000;
 
-/// Returns the leader's steps for pipelines that consist of a command alone.
-pub(crate) fn pipeline_commands(state: &State, now_ms: u64) -> Vec<Command> {
-    let steps = pipeline::steps(state, now_ms).into_iter();
-    steps.filter(|step| pipeline::is_plain(step)).flatten().collect()
-}
-
 pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) liveness: Liveness,
@@ -171,6 +165,13 @@ impl Fleet {
     /// Applies a command. Checks that every changed job is reported to its watchers.
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
         self.apply_all(vec![command])
+    }
+
+    /// Applies the leader's next steps for pipelines.
+    pub(crate) fn advance_pipelines(&mut self) {
+        for step in pipeline::steps(&self.state, self.now_ms) {
+            self.apply_now(step).reply.unwrap();
+        }
     }
 
     /// Applies one command or several at the fleet's time, which a `Clock` brings if they have none.

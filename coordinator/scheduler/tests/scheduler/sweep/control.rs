@@ -15,7 +15,6 @@ use fleetune_shared::{
 };
 
 use super::*;
-use crate::scenario::pipeline_commands;
 
 /// Grid whose first trial is the best.
 const GRID: &str = "parameters: {learning_rate: [3e-4, 1e-7, 1e-1]}";
@@ -87,9 +86,7 @@ impl Simulation {
     /// Returns the stage of that pipeline, after the leader's next decisions.
     fn advance_pipeline(&mut self) -> StageView {
         let fleet = &mut self.fleet;
-        for command in pipeline_commands(&fleet.state, fleet.now_ms) {
-            fleet.apply(command).reply.unwrap();
-        }
+        fleet.advance_pipelines();
         pipeline::view(&fleet.state, fleet.state.pipeline("p").unwrap(), 0).stages.remove(0)
     }
 

@@ -15,7 +15,7 @@ use fleetune_shared::booking::{BOOKABLE_LABEL, BookingRequest};
 use fleetune_shared::{JobSpec, Limits, Offer, PipelineSpec, StageNeed, StageSpec, StageWork};
 
 use super::*;
-use crate::scenario::{asks, gpu, of, pipeline_commands};
+use crate::scenario::{asks, gpu, of};
 
 /// Memory in GiB and relative speed of each kind of GPU.
 const KINDS: [(f64, f64); 3] = [(12.0, 1.0), (16.0, 1.6), (24.0, 2.5)];
@@ -98,9 +98,7 @@ impl Lab {
 
     fn settle(&mut self) {
         let fleet = &mut self.simulation.fleet;
-        for command in pipeline_commands(&fleet.state, fleet.now_ms) {
-            fleet.apply(command).reply.unwrap();
-        }
+        fleet.advance_pipelines();
         fleet.settle();
     }
 

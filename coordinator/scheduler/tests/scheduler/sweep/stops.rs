@@ -16,7 +16,7 @@ use fleetune_shared::{
 };
 
 use super::*;
-use crate::scenario::{asks, needs, phase, pipeline_commands};
+use crate::scenario::{asks, needs, phase};
 
 /// Grid that runs one trial at a time. Its second trial is the best.
 const GRID: &str = "{max_concurrent: 1, parameters: {learning_rate: [1e-5, 3e-4, 1e-2]}}";
@@ -185,7 +185,7 @@ fn decisions_that_are_older_than_a_stop_are_refused() {
     simulation.fleet.finish(JobId(1));
     simulation.complete(JobId(2));
     let Fleet { state, now_ms, .. } = &simulation.fleet;
-    let planned = [pipeline_commands(state, *now_ms), sweep::decide(state, *now_ms)].concat();
+    let planned = [steps(state, *now_ms).concat(), sweep::decide(state, *now_ms)].concat();
     assert!(matches!(planned[..], [Command::BeginStage { .. }, Command::BeginTrial { .. }]));
 
     simulation.stop_group(GroupKind::Pipeline, "p");

@@ -23,7 +23,7 @@ use fleetune_shared::{
 
 use super::ranking::{Admin, MEAN};
 use super::*;
-use crate::scenario::{needs, pipeline_commands};
+use crate::scenario::needs;
 
 const LIMIT_MS: u64 = 60_000;
 
@@ -211,7 +211,8 @@ impl Lab {
     }
 
     fn next_stage(&self, name: &str) -> Command {
-        let mut all = pipeline_commands(self.state(), self.simulation.fleet.now_ms).into_iter();
+        let mut all =
+            pipeline::steps(self.state(), self.simulation.fleet.now_ms).into_iter().flatten();
         all.find(|it| matches!(it, Command::BeginStage { pipeline, .. } if pipeline == name))
             .unwrap()
     }
@@ -392,8 +393,8 @@ fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
     let mut lab = Lab::new(1);
     lab.begin_pipeline("p", "{max_concurrent: 1, parameters: {learning_rate: [1e-4, 2e-4]}}");
     lab.run(&[(End::Limit, 1.0), (End::Limit, 1.0)]);
-    while let Some(command) = pipeline_commands(lab.state(), lab.simulation.fleet.now_ms).pop() {
-        lab.log(command, None);
+    while let Some(step) = pipeline::steps(lab.state(), lab.simulation.fleet.now_ms).pop() {
+        lab.simulation.fleet.apply_now(step).reply.unwrap();
     }
     let stage = |lab: &Lab| {
         let view = pipeline::view(lab.state(), lab.state().pipeline("p").unwrap(), 0);
@@ -501,7 +502,7 @@ fn the_next_stage_waits_for_the_winner_of_a_grown_grid() {
     let mut lab = Lab::new(0);
     lab.begin_pipeline("p", &super::growth::growing("max_concurrent: 1,"));
     for loss in [4.0, 3.0, 2.0, 1.0, 1.5] {
-        assert!(pipeline_commands(lab.state(), lab.simulation.fleet.now_ms).is_empty());
+        assert!(pipeline::steps(lab.state(), lab.simulation.fleet.now_ms).is_empty());
         lab.run(&[(End::Finish, loss)]);
     }
     let stage = serde_json::to_string(&lab.next_stage("p")).unwrap();
