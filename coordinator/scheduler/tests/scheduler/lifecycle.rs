@@ -11,6 +11,7 @@ use crate::scenario::{
 use fleetune_scheduler::list;
 use fleetune_scheduler::state::{Command, Effect, Refusal, Reply, Report, StopReason, Submitted};
 use fleetune_scheduler::view;
+use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, Verdict};
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, FailureKind, FileName,
@@ -588,8 +589,6 @@ fn jobs_are_listed_by_user_and_name() {
 
 #[test]
 fn results_are_listed_by_kind_end_and_reader() {
-    use fleetune_shared::result_filter::{ResultFilter, ResultKind};
-
     let mut fleet = Fleet::with(&[("one", 10.0)]);
     let [_, last] = ["ann", "bob"].map(|user| {
         let id = fleet.submit(JobSpec { user: user.into(), ..needs(1.0) });

@@ -3,19 +3,22 @@
 use fleetune_proto::ErrorCode;
 use fleetune_proto::client::REQUEST_ID_HEADER;
 use fleetune_proto::client::bookings::Bookings;
-use fleetune_shared::booking::{BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest};
+use fleetune_shared::booking::{
+    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView,
+};
 use fleetune_shared::{Offer, Role};
 
 use super::{KEY, Sender};
 use crate::agent::{FakeAgent, offer};
-use crate::rig::{GIB, Rig, until};
+use crate::cluster::until;
+use crate::rig::{GIB, Rig};
 
 /// Joins an agent whose GPU can be booked.
 async fn bookable_desk(rig: &Rig) -> (Sender, FakeAgent) {
     let desk = Sender::agent(rig, "desk", KEY).await;
     let bookable = Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer(GIB) };
     let agent = FakeAgent::join_by(&desk.client, "desk", (KEY, 0), bookable, &[]).await.unwrap();
-    until("the agent is listed", async || !rig.client().agents().await.unwrap().is_empty()).await;
+    until("the agent is listed", async || rig.client().agents().await.unwrap().pop()).await;
     (desk, agent)
 }
 
@@ -55,6 +58,10 @@ async fn a_booking_is_made_once_and_belongs_to_its_user() {
     );
 }
 
+async fn booking_for(reader: &Sender) -> Option<BookingView> {
+    reader.client.agents().await.unwrap().remove(0).booking
+}
+
 #[tokio::test]
 async fn users_see_who_has_booked_a_gpu_and_its_agent_does_not() {
     let rig = Rig::start_secured().await;
@@ -63,10 +70,9 @@ async fn users_see_who_has_booked_a_gpu_and_its_agent_does_not() {
     let (desk, _agent) = bookable_desk(&rig).await;
     let request = BookingRequest { duration_ms: 3_600_000, ..Default::default() };
     Bookings(&ann.client).book(&request).await.unwrap();
-    let booking = async || vic.client.agents().await.unwrap().remove(0).booking;
-    until("the GPU is booked", async || booking().await.is_some()).await;
+    until("the GPU is booked", async || booking_for(&vic).await).await;
 
     let reply = desk.client.pause(&"desk".parse().unwrap(), false).await.unwrap();
     assert_eq!(reply.booking, None);
-    assert_eq!(booking().await.unwrap().user, "ann");
+    assert_eq!(booking_for(&vic).await.unwrap().user, "ann");
 }

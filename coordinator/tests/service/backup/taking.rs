@@ -8,6 +8,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Poll;
 
 use fleetune_coordinator::{BackupProgress, back_up};
+use fleetune_proto::Client;
+use fleetune_proto::tls::{Credentials, Proof};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{ArtifactKind, JobSelection, Role};
 use tempfile::TempDir;
@@ -18,7 +20,6 @@ use super::{
     MIB, assert_served, blob_path, flip_last_byte, names_in, start_restored,
     start_without_retention, submit_with, take, try_restore,
 };
-use crate::access::Sender;
 use crate::agent::{FakeAgent, checkpoint, started};
 use crate::cluster::{Cluster, until};
 use crate::rig::{GIB, Rig, artifact};
@@ -206,8 +207,12 @@ async fn a_refused_backup_writes_nothing() {
     let (rig, other) = (Rig::start_secured().await, Rig::start().await);
     let parent = TempDir::new().unwrap();
     let backup = parent.path().join("backup");
-    let viewer = Sender::user(&rig, "vic", Role::Viewer).await;
-    let error = back_up(&viewer.client, &backup, false, |_| {}).await.unwrap_err();
+    let token = rig.client().create_user(&"vic".parse().unwrap(), Role::Viewer).await.unwrap();
+    let login = rig.login().unwrap();
+    let credentials =
+        Credentials { authority: login.token.authority, proof: Proof::Secret(token.secret) };
+    let viewer = Client::connect_with(&login.address, credentials).unwrap();
+    let error = back_up(&viewer, &backup, false, |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("back up"), "{error}");
     assert!(!backup.exists());
 
