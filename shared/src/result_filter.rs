@@ -6,7 +6,6 @@ use fleetune_spec::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
 
 use crate::ArtifactKind;
-use crate::view::JobSummary;
 
 /// Kind of a job's result, as lists name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,15 +24,9 @@ pub enum ResultKind {
 impl ResultKind {
     const ALL: [Self; 4] = [Self::Adapter, Self::Model, Self::Report, Self::Rows];
 
-    /// Returns the kind of a listed job's result; `None` if the line has no result.
-    #[must_use]
-    pub fn of(job: &JobSummary) -> Option<Self> {
-        Self::of_artifact(job.kind(), job.artifact.as_ref()?.kind)
-    }
-
     /// Returns the kind of the result that a job has stored; `None` for a checkpoint.
     #[must_use]
-    pub fn of_artifact(job: JobKind, artifact: ArtifactKind) -> Option<Self> {
+    pub fn of(job: JobKind, artifact: ArtifactKind) -> Option<Self> {
         match artifact {
             _ if job.makes_rows() => Some(Self::Rows),
             ArtifactKind::Adapter => Some(Self::Adapter),
@@ -93,33 +86,20 @@ impl ResultFilter {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-    use crate::Artifact;
-    use crate::overview::stored::Recorded;
-
-    fn line(job_kind: &str, kind: Option<ArtifactKind>) -> JobSummary {
-        let job = json!({"id": 1, "name": "", "kind": job_kind, "priority": 0, "sweep_keys": {},
-            "phase": "succeeded", "attempt": 1, "vram_bytes_needed": 0, "submitted_ms": 0,
-            "ended_ms": 50});
-        let mut job = serde_json::from_value::<JobSummary>(job).unwrap().completed();
-        job.artifact = kind.map(|kind| Artifact { kind, step: 1, files: Vec::new() });
-        job
-    }
 
     #[test]
     fn results_are_filtered_by_kind() {
-        let jobs = [
-            line("train", Some(ArtifactKind::Adapter)),
-            line("eval", Some(ArtifactKind::Report)),
-            line("generate", Some(ArtifactKind::Report)),
-            line("train", None),
+        let results = [
+            ResultKind::of(JobKind::Train, ArtifactKind::Adapter),
+            ResultKind::of(JobKind::Evaluate, ArtifactKind::Report),
+            ResultKind::of(JobKind::Generate, ArtifactKind::Report),
+            ResultKind::of(JobKind::Train, ArtifactKind::Checkpoint),
         ];
         let passing = |words: &[&str]| {
             let kinds = words.iter().map(|word| word.parse().unwrap()).collect();
             let filter = ResultFilter { kinds, ..ResultFilter::default() };
-            jobs.each_ref().map(|job| filter.passes(ResultKind::of(job), job.ended_ms))
+            results.map(|kind| filter.passes(kind, None))
         };
         assert_eq!(passing(&[]), [true; 4]);
         assert_eq!(passing(&["report"]), [false, true, false, false]);

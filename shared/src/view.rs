@@ -16,7 +16,7 @@ use crate::host_link::HostLink;
 pub use crate::job_phase::JobPhase;
 use crate::main_score::MainScore;
 use crate::result_check::ResultCheck;
-use crate::result_filter::ResultFilter;
+use crate::result_filter::{ResultFilter, ResultKind};
 use crate::{
     Accuracy, AgentName, Annotation, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize,
     Device, Estimate, FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec,
@@ -449,6 +449,12 @@ impl JobSummary {
             self.rewards = summary.rewards;
             self.tokens_per_second = Some(summary.tokens_per_second);
         }
+    }
+
+    /// Returns the kind of the job's result; `None` if the summary has no result.
+    #[must_use]
+    pub fn result_kind(&self) -> Option<ResultKind> {
+        ResultKind::of(self.kind(), self.artifact.as_ref()?.kind)
     }
 
     /// Returns a reported loss if the job trains. Other kinds report a constant in its place.

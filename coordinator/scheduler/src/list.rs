@@ -161,7 +161,7 @@ fn matching(
 /// Returns whether a job has a stored result that a filter of results lists.
 fn has_wanted_result(job: &Job, filter: &JobFilter, can_read: &dyn Fn(&Job) -> bool) -> bool {
     let Phase::Succeeded { artifact, .. } = &job.phase else { return false };
-    let kind = ResultKind::of_artifact(job.spec.kind(), artifact.kind);
+    let kind = ResultKind::of(job.spec.kind(), artifact.kind);
     job.has_result()
         && filter.wanted.passes(kind, job.ended_ms)
         && (!filter.shared || can_read(job))

@@ -88,7 +88,7 @@ pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> 
         let readable = Vec::from_iter(parents.filter(|parent| views.can_read(**parent)));
         let line = |job: &JobSummary| {
             let mut line = json!(job);
-            line["result_kind"] = ResultKind::of(job).map(ResultKind::as_str).into();
+            line["result_kind"] = job.result_kind().map(ResultKind::as_str).into();
             line
         };
         Ok(json!({
