@@ -25,6 +25,7 @@ mod job;
 mod job_ending;
 mod jobs;
 mod json_keys;
+mod json_reference;
 mod labels;
 mod limits;
 mod live;
@@ -102,6 +103,7 @@ pub(crate) use jobs::{
     JobList, job_labels, json as job_line, keys as sweep_keys, labelled_name, score_mark, scores,
 };
 pub(crate) use json_keys::JSON_SECTIONS;
+pub(crate) use json_reference::{Section, to_json};
 pub(crate) use labels::{Labels, cut_apart, short_key};
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
 pub(crate) use markdown::for_terminal;
