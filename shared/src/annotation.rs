@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -16,13 +17,13 @@ pub const TAG_SYMBOLS: &str = "-_.:/=+";
 pub const NOTE_CHARS_MAX: usize = 1000;
 
 /// Tags and the note of a job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Annotation {
-    /// Words by which lists select jobs.
+    /// [Its tags](../train/jobs.md#tags-and-notes) as a sorted list.
     pub tags: BTreeSet<String>,
-    /// Free text; empty for none.
+    /// Its note, or `""`.
     pub note: String,
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use fleetune_spec::result_files::{TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -91,13 +92,16 @@ impl fmt::Display for FileName {
 }
 
 /// One file of an artifact.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArtifactFile {
     /// Path relative to the artifact's folder.
+    #[schemars(with = "serde_json::Value")]
     pub name: FileName,
     /// BLAKE3 hash of the contents.
+    #[schemars(with = "serde_json::Value")]
     pub blob: BlobHash,
     /// Size of the file.
+    #[schemars(with = "u64")]
     pub bytes: ByteSize,
 }
 
@@ -128,29 +132,35 @@ impl ArtifactKind {
 }
 
 /// Origin of an artifact.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Lineage {
     /// Job that produced the artifact.
     pub job: JobId,
     /// BLAKE3 hash of the canonical recipe; for merges, of the text `merge`.
+    #[schemars(with = "serde_json::Value")]
     pub recipe: BlobHash,
     /// Hashes of the base model's files, sorted.
+    #[schemars(with = "serde_json::Value")]
     pub base: Vec<BlobHash>,
     /// Hashes of the data set's files, sorted.
+    #[schemars(with = "serde_json::Value")]
     pub data: Vec<BlobHash>,
     /// Jobs whose artifacts were used as input.
     pub parents: Vec<JobId>,
-    /// Lineages of those parents that were removed.
+    /// Lineages of those parents that were removed, only if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "serde_json::Value")]
     pub removed_parents: Vec<Self>,
 }
 
 /// A set of verified blobs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Artifact {
-    /// Kind of the artifact.
+    /// `adapter`, `model`, `checkpoint` or `report`. A `report` has the scores of an evaluation or
+    /// the rows of a `generate` job.
+    #[schemars(with = "serde_json::Value")]
     pub kind: ArtifactKind,
-    /// Optimizer step after which the artifact was written.
+    /// Optimizer step of its weights.
     pub step: u64,
     /// Files, sorted by name.
     pub files: Vec<ArtifactFile>,

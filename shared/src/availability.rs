@@ -3,12 +3,16 @@
 //! The agent derives it from measurements (`agent/src/owner`) and sends it in its offer. The
 //! scheduler places jobs by it, and all front ends show it in the same words.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ByteSize;
 
 /// Availability of a GPU for jobs. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// `state`: `available`, or why the GPU takes no jobs: `owner`, `off_hours`, `too_hot`,
+/// `driver_error`, `gpu_lost`, `paused` or `backoff`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum Availability {
     /// The GPU accepts jobs.
@@ -17,17 +21,17 @@ pub enum Availability {
     Available,
     /// Used by its owner, now or a short time ago.
     Owner {
-        /// Activity that was detected.
+        /// For `owner`, the `programs`, the `load` or the `input` that was noticed.
         #[serde(alias = "sign")]
+        #[schemars(with = "serde_json::Value")]
         activity: OwnerActivity,
-        /// Time at which the GPU becomes available if the owner stays idle; `None` while the owner
-        /// is active.
+        /// When the GPU is expected to take jobs again; `null` while its owner is active.
         #[serde(alias = "opens_ms")]
         available_at_ms: Option<u64>,
     },
     /// Outside of the configured hours.
     OffHours {
-        /// Hours as the owner configured them.
+        /// For `off_hours`, the hours in which it is lent.
         hours: String,
         /// Start of the next available period.
         #[serde(alias = "opens_ms")]
@@ -35,20 +39,20 @@ pub enum Availability {
     },
     /// Above the temperature limit.
     TooHot {
-        /// Measured temperature in °C.
+        /// For `too_hot`, its temperature in °C.
         celsius: u32,
-        /// Temperature limit in °C.
+        /// For `too_hot`, the limit in °C.
         celsius_max: u32,
     },
     /// The driver reported an error that needs attention.
     DriverError {
-        /// NVIDIA's Xid error number.
+        /// For `driver_error`, NVIDIA's number of the error.
         xid: u64,
     },
     /// The driver does not respond.
     #[serde(alias = "gone")]
     GpuLost {
-        /// Error message of the driver.
+        /// For `gpu_lost` and `backoff`, the last message.
         error: String,
     },
     /// Paused by a user.
@@ -56,7 +60,7 @@ pub enum Availability {
     /// Excluded by the scheduler for a while, because several jobs failed with machine faults.
     #[serde(alias = "resting")]
     Backoff {
-        /// Number of consecutive faults.
+        /// For `backoff`, the number of faults in a row.
         faults: u32,
         /// Error message of the last fault.
         error: String,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{AgentName, ByteSize, Device, Gpu, Offer, RewardPermissions};
@@ -103,8 +104,8 @@ pub struct Announcement {
     pub is_failing: bool,
 }
 
-/// Work that could start now on further GPUs of one [`GpuKind`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Work that could start now on further GPUs of one kind. `demand` prints it as one object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Demand {
     /// Further GPUs that would get work: one for each job and new trial, because placement prefers
     /// an idle GPU.
@@ -115,7 +116,8 @@ pub struct Demand {
     pub new_trials: u32,
     /// Queued jobs that would still wait.
     pub left_out: u32,
-    /// Whether the count has stopped at a limit, so that there may be more work.
+    /// Whether the count has stopped at [its limit](limits.md#autoscaling), so that there may be
+    /// more work.
     pub capped: bool,
     /// Whether the fleet knows of only smaller GPUs. It then refuses work that needs this size,
     /// so that work is in no count.

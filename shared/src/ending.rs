@@ -10,6 +10,7 @@
 //! stopped with a result has the phase `succeeded`. Each rule about a cause is a method of
 //! [`StopCause`], so that other code need not name one.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::job_phase::JobPhase;
@@ -171,15 +172,20 @@ impl Ending {
 }
 
 /// Ending of a job, stage, sweep or pipeline, and the word that every view has for it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Status {
-    /// `None` until it has ended, and for a stage that never began.
+    /// How it has ended; `null` until then, and for a stage that never began. Its `kind` is
+    /// `complete`, `stopped`, `pruned`, `failed` or `cancelled`. A stop also has a `cause`: `user`,
+    /// `time_limit`, `failed_script`, `lost_gateway`, or `unknown` if an old recording does not
+    /// say.
+    #[schemars(with = "serde_json::Value")]
     pub ending: Option<Ending>,
-    /// Whether it was asked to stop and has not ended yet.
+    /// `true` if it was asked to stop and has not ended yet; absent otherwise.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
-    /// Its phase, unless the ending or a stop says more. Empty if the coordinator states none.
+    /// The word in tables: its phase, unless the ending or a stop says more, as `stopping`,
+    /// `stopped` and `aborted` do for a job. Empty if the coordinator states none.
     #[serde(rename = "status")]
     pub word: String,
 }

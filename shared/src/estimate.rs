@@ -1,5 +1,6 @@
 //! Memory of a job by component.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ByteSize;
@@ -9,24 +10,32 @@ pub type EstimatePart = (&'static str, ByteSize);
 
 /// Memory of a job at its peak, by component and in bytes. A component that is not allocated at the
 /// peak can be 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Estimate {
     /// Base model.
+    #[schemars(with = "u64")]
     pub weights: ByteSize,
     /// Adapter parameters.
+    #[schemars(with = "u64")]
     pub adapter: ByteSize,
     /// Gradients of trainable parameters.
+    #[schemars(with = "u64")]
     pub gradients: ByteSize,
     /// Optimizer states.
+    #[schemars(with = "u64")]
     pub optimizer: ByteSize,
     /// Activations that blocks keep from the forward to the backward pass.
+    #[schemars(with = "u64")]
     pub activations: ByteSize,
     /// Logits of one chunk, which their gradient overwrites, and other buffers of the head.
+    #[schemars(with = "u64")]
     pub logits: ByteSize,
     /// Temporary memory of one block's backward pass or one tensor's optimizer step, and GEMM
     /// buffers.
+    #[schemars(with = "u64")]
     pub workspace: ByteSize,
     /// Process memory: rows, threads, driver context.
+    #[schemars(with = "u64")]
     pub runtime: ByteSize,
 }
 

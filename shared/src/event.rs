@@ -5,16 +5,23 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{ByteSize, Estimate, FailureKind, MeasuredBatch, PeakSource, SampleAnswer};
 
-/// Metrics of one optimizer step, as written to `metrics.jsonl`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Metrics of one optimizer step, as in `metrics.jsonl`.
+///
+/// `job metrics JOB… --format json` prints one list with a record for each step, and with
+/// `--follow` one record a line. A record has `job`, the keys below, and the step's
+/// [further metrics](metrics.md), such as `eval_loss` after an evaluation. `--format csv` has the
+/// same columns, with empty cells for absent metrics. A `generate` job has a `loss`, `grad_norm`
+/// and `learning_rate` of 0 in JSON and CSV; TensorBoard and Weights & Biases get no such curves.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StepMetrics {
     /// Step number, starting at 1.
     pub step: u64,
-    /// Negative log-likelihood per supervised token, in nats, over the whole step.
+    /// Loss over the whole step.
     pub loss: f64,
     /// L2 norm of all gradients before clipping.
     pub grad_norm: f64,
@@ -32,21 +39,23 @@ pub struct StepMetrics {
     pub extra: BTreeMap<String, f64>,
 }
 
-/// Main metrics of a run of `grpo`, `rloo`, `online_dpo` or `ppo`, whose loss says little.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// Main metrics of `grpo`, `rloo`, `online_dpo` and `ppo`. They appear with the first step as
+/// `rewards` of the job, and are also in `summary`, in `report.json` and in the list of `adapters`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RewardProgress {
     /// Mean reward of the last step.
     pub reward: f64,
     /// Mean reward of the first step.
     pub reward_first: f64,
-    /// Mean reward of the last evaluation on held-out prompts.
+    /// Last mean reward on validation prompts, or `null`. Outside `summary` and `report.json`, a
+    /// job with a result has that of its weights in place of the last.
     pub eval_reward: Option<f64>,
-    /// Highest mean reward of an evaluation.
+    /// Highest mean reward on validation prompts, or `null`.
     pub eval_reward_best: Option<f64>,
-    /// KL divergence from the reference model in the last step; `None` without a reference.
+    /// KL divergence from the reference model in the last step; `null` without a reference.
     pub kl: Option<f64>,
-    /// Mean tokens of an answer in the last step.
+    /// Mean number of tokens in a completion of the last step.
     pub completion_length: Option<f64>,
 }
 
@@ -86,8 +95,8 @@ pub struct BestEvaluation {
     pub value: f64,
 }
 
-/// Totals of a finished run, also written to `report.json`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// Totals of a finished run, which are `summary` and the content of `report.json`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TrainSummary {
     /// Name of the device that computed, such as `NVIDIA GeForce RTX 3080` or `CPU`.
@@ -118,28 +127,32 @@ pub struct TrainSummary {
     pub seconds_to_first_step: f64,
     /// Part of `seconds` in which steps waited for data.
     pub seconds_waited_for_data: f64,
-    /// Memory estimate that the run was sized by.
+    /// [The estimate](#parts-of-an-estimate) that the run was sized by.
     pub estimate: Option<Estimate>,
-    /// Peak memory use.
+    /// Measured peak of memory.
+    #[schemars(with = "u64")]
     pub memory_bytes_peak: ByteSize,
-    /// Source of the peak measurement.
+    /// What measured that peak.
+    #[schemars(with = "serde_json::Value")]
     pub peak_source: PeakSource,
-    /// Largest micro-batch of the run and its estimate; `None` if the peak is not comparable with
-    /// an estimate.
+    /// The `rows`, `tokens` and `estimate` of the largest micro-batch; `null` if the peak is not
+    /// comparable with an estimate.
     #[serde(flatten, with = "crate::stored::measured_batch")]
+    #[schemars(!flatten, with = "serde_json::Value")]
     pub measured_batch: Option<MeasuredBatch>,
     /// Loss of the last evaluation, if any. For a stopped job, and for a trial that is ranked by a
-    /// metric of `eval_tasks`, it is that of the [kept weights](crate::ResultScores).
+    /// metric of `eval_tasks`, it is that of the kept weights.
     pub eval_loss_last: Option<f64>,
-    /// Best evaluation, if any. With `load_best_model_at_end`, the result is the model of that
-    /// step.
+    /// The `step`, `metric` and `value` of the best evaluation. With `load_best_model_at_end`, the
+    /// result is the model of that step.
+    #[schemars(with = "serde_json::Value")]
     pub best: Option<BestEvaluation>,
     /// Value of `metric_for_best_model` for the resulting model, if it was evaluated.
     pub eval_metric: Option<f64>,
-    /// Rewards of a run that learns from them.
+    /// [The rewards](#rewards), only for a run that learns from them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rewards: Option<RewardProgress>,
-    /// Values measured by an evaluation job, by their names in lm-evaluation-harness.
+    /// Scores by name, only if an evaluation has measured any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub results: BTreeMap<String, f64>,
     /// Largest difference between a logit of base + adapter and of the merged model (merge jobs

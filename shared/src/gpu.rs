@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Availability, BlobHash, ByteSize, Device, Gpu, GpuOffer, RewardPermissions};
 
 /// Resources that an agent offers at the moment.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Offer {
-    /// The offered GPU.
+    /// `gpu.name`, `gpu.vram_bytes_total`, `gpu.compute_capability`, `gpu.device`: The offered GPU.
+    #[schemars(with = "serde_json::Value")]
     pub gpu: Gpu,
     /// Memory used by processes other than Fleetune's.
+    #[schemars(with = "u64")]
     pub vram_bytes_foreign: ByteSize,
     /// Maximum number of concurrent jobs, if the owner set one.
     #[serde(default)]
@@ -19,28 +22,32 @@ pub struct Offer {
     /// Labels set by the owner, which jobs can require.
     #[serde(default)]
     pub labels: BTreeSet<String>,
-    /// Large blobs in the agent's cache. A job placed here does not transfer them again.
+    /// Hashes of the large files in the agent's cache. A job placed here does not transfer them
+    /// again.
     #[serde(default)]
+    #[schemars(with = "serde_json::Value")]
     pub blobs_cached: BTreeSet<BlobHash>,
-    /// `HOST:PORT` at which other agents can fetch cached blobs; `None` if sharing is disabled.
+    /// `HOST:PORT` at which other agents can fetch these files; `null` if sharing is disabled.
     #[serde(default)]
     pub share: Option<String>,
-    /// Availability for new jobs.
+    /// [Whether the GPU takes jobs](#availability-of-a-gpu).
     #[serde(default)]
     pub availability: Availability,
-    /// Memory of the agent's machine; `None` for agents of releases 7ebb097 and 1ada988.
+    /// Memory of the agent's machine; absent if it reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "serde_json::Value")]
     pub host_memory_bytes: Option<ByteSize>,
-    /// Number that agents have in common if they share that memory; `None` before version 0.4.0.
+    /// Number that agents have in common if they share that memory; absent before version 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_id: Option<u64>,
-    /// Whether the agent's version runs servers. Only JSON output shows it.
+    /// True if the agent's version runs servers; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
-    /// Whether the agent's version runs the tasks that learn from rewards. Only JSON output shows it.
+    /// True if its version runs the tasks that learn from rewards; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub trains_online: bool,
-    /// Programs and hosts that the owner allows as rewards.
+    /// The rewards that [its owner allows](../operate/owners.md#allow-reward-code); absent without
+    /// any permission.
     #[serde(default, skip_serializing_if = "RewardPermissions::is_empty")]
     pub allowed_rewards: RewardPermissions,
 }

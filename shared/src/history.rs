@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{AgentName, Attempt, ByteSize, Estimate, GpuFamily, Ratio};
@@ -104,34 +105,42 @@ pub enum AttemptEnd {
 }
 
 /// Record of an attempt that has ended. Byte values refer to GPU memory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttemptRecord {
     /// Number of the attempt.
     pub attempt: Attempt,
     /// Agent that ran it.
     pub agent: AgentName,
     /// Family of the GPU.
+    #[schemars(with = "serde_json::Value")]
     pub family: GpuFamily,
     /// Time of the reservation, in milliseconds since the Unix epoch.
     #[serde(alias = "began_ms")]
     pub started_ms: u64,
     /// Time of the release, in milliseconds since the Unix epoch.
     pub ended_ms: u64,
-    /// Outcome.
+    /// `finished`, `out_of_memory`, `failed`, or `released` if it was preempted, cancelled or lost.
+    #[schemars(with = "serde_json::Value")]
     pub end: AttemptEnd,
     /// Estimate for the recipe.
+    #[schemars(with = "u64")]
     pub vram_bytes_estimated: ByteSize,
     /// Correction factor that was applied to the estimate, learned from earlier attempts.
+    #[schemars(with = "serde_json::Value")]
     pub correction: Ratio,
     /// Memory reserved for the attempt.
+    #[schemars(with = "u64")]
     pub vram_bytes_reserved: ByteSize,
-    /// Uncorrected estimate for the largest micro-batch of the run; `None` if not reported.
+    /// Uncorrected estimate for the largest micro-batch of the run; `null` if not reported.
     #[serde(alias = "vram_bytes_as_run")]
+    #[schemars(with = "serde_json::Value")]
     pub vram_bytes_batch_estimate: Option<ByteSize>,
-    /// Measured peak; `None` if not measured.
+    /// Measured peak; `null` if not measured.
+    #[schemars(with = "serde_json::Value")]
     pub vram_bytes_peak: Option<ByteSize>,
-    /// Source of the measured peak.
+    /// What measured that peak.
     #[serde(default)]
+    #[schemars(with = "serde_json::Value")]
     pub peak_source: PeakSource,
 }
 

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ByteSize;
@@ -13,21 +14,26 @@ const BUS_BYTES_PER_SECOND: RangeInclusive<u64> = 1_000_000..=10_000_000_000_000
 pub const HOST_BYTES_CHANGE_MIN: u64 = 512 << 20;
 
 /// Speed and size of the host memory from which a GPU can stream. By default, nothing is measured.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HostLink {
-    /// Rate of copies from page-locked memory to the GPU; `None` if it was not measured.
+    /// Rate of copies from page-locked memory to the GPU; `null` if it was not measured.
     pub bus_bytes_per_second: Option<u64>,
-    /// Most memory that the driver locks for a process; `None` if it was not measured, or no limit
+    /// Most memory that the driver locks for a process; `null` if it was not measured, or no limit
     /// was met.
+    #[schemars(with = "serde_json::Value")]
     pub lockable_bytes: Option<ByteSize>,
-    /// Whether the agent offers all memory of its machine, and leaves the owner's reserve of it. A limit of
-    /// Slurm, a control group or the owner is already a share. The self-test does not set it.
+    // The self-test does not set it.
+    /// `true` if the agent offers all memory of its machine, so that
+    /// [the owner's reserve](fleet-rules.md#host-memory) counts; otherwise absent. A limit of
+    /// Slurm, a control group or the owner is already a share.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub whole_machine: bool,
-    /// Memory of a whole machine that other programs than the fleet's jobs use. The coordinator derives it from
-    /// [`AgentSite::host_bytes_used`](crate::agent_site::AgentSite::host_bytes_used).
+    // The coordinator derives it from `AgentSite::host_bytes_used`.
+    /// Memory of such a machine that other programs than the fleet's jobs use; absent for other
+    /// agents.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "serde_json::Value")]
     pub programs_bytes: Option<ByteSize>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::recipe::eval_metric_name;
@@ -12,7 +13,7 @@ const REWARD: &str = "eval_reward";
 
 /// Evaluation of the weights in a result. It is derived and never stored, so jobs of earlier
 /// versions have it too.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ResultScores {
     /// Optimizer step of the weights.

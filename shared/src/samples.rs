@@ -1,15 +1,18 @@
 //! Sample answers of a job, as a coordinator keeps and sends them.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::SampleAnswer;
 
-/// Some answers of one generation. Their texts are untrusted: front ends must escape them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// Some completions of one generation. Their texts are untrusted,
+/// [shortened](limits.md#jobs-in-a-fleet) and otherwise unchanged. Escape them before you show
+/// them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Samples {
-    /// First optimizer step that trains on the generation.
+    /// First optimizer step that trains on them.
     pub step: u64,
-    /// Answers with their rewards.
+    /// Completions with their rewards.
     pub answers: Vec<SampleAnswer>,
 }
 

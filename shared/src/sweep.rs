@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use fleetune_spec::recipe::RecipeKeys;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -110,11 +111,11 @@ pub enum SweepChange {
 }
 
 /// View of a trial.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrialView {
-    /// Its job; `None` if it was excluded before it began.
+    /// Its job; `null` if it was excluded before it began.
     pub job: Option<JobId>,
-    /// Values of the recipe keys.
+    /// Its values of the recipe keys, as texts.
     pub values: BTreeMap<String, String>,
     /// Results, one for each rung that it reached.
     pub results: Vec<RungResult>,
@@ -123,15 +124,15 @@ pub struct TrialView {
 }
 
 /// Result of a trial at a rung.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RungResult {
     /// Index of the rung.
     pub rung: u32,
     /// Optimizer step of the evaluation.
     pub step: u64,
-    /// Value of the metric; `None` if the run diverged, which is worse than any value.
+    /// Value of the metric; `null` if the run diverged, which is worse than any value.
     pub value: Option<f64>,
-    /// Held-out loss, if the metric is one of `eval_tasks`. It decides between equal values.
+    /// Validation loss that decides between equal values, only with a metric of `eval_tasks`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eval_loss: Option<f64>,
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -13,14 +14,15 @@ use crate::sweep::complete_result;
 use crate::{JobId, RungResult, SweepPhase, TrialView};
 
 /// View of a sweep. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self")]
 pub struct SweepView {
     /// Name.
     pub name: String,
     /// Owner; empty if unknown.
     pub user: String,
-    /// Phase.
+    /// `running`, `paused`, `ended` or `cancelled`.
+    #[schemars(with = "Value")]
     pub phase: SweepPhase,
     /// Reason for the end, if it is not that all trials have ended.
     pub note: Option<String>,
@@ -29,10 +31,12 @@ pub struct SweepView {
     /// Time of the end.
     pub ended_ms: Option<u64>,
     /// Search strategy.
+    #[schemars(with = "Value")]
     pub strategy: SweepStrategy,
     /// Metric by which trials are ranked.
     pub metric: String,
     /// Whether small or large values of the metric are better.
+    #[schemars(with = "Value")]
     pub goal: SweepGoal,
     /// Maximum number of trials.
     pub trials_max: u64,
@@ -42,22 +46,28 @@ pub struct SweepView {
     pub gpu_ms: u64,
     /// Trials, in the order in which they began.
     pub trials: Vec<TrialView>,
-    /// Importance of each key for the best tenth of the trials, as parts of 1, largest first. Empty
-    /// with too few trials.
+    /// Pairs of a key and its share of the importance for the best tenth of the trials, largest
+    /// first. Empty with too few trials.
     pub importance: Vec<(String, f64)>,
-    /// `None` until it has ended.
+    /// How it has ended, as for [a job](#jobs). It is `stopped` if a stopped trial is ranked or a
+    /// limit has cost it trials, and `failed` if it lacks results for another reason. After
+    /// `sweep stop` it is `cancelled`.
+    #[schemars(with = "Value")]
     pub ending: Option<Ending>,
-    /// Whether it was stopped and waits for its last jobs.
+    /// Only `true`, while a stopped sweep waits for its last jobs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
-    /// Trials by state.
+    /// Numbers of trials. One that was cancelled, stopped without a value or replaced is in no
+    /// count.
     pub trial_counts: Option<TrialCounts>,
-    /// `None` if it has ended, is paused, or nothing is known about its speed.
+    /// When it should end; `null` if it has ended, is paused, or its speed is unknown. `at_ms` is
+    /// the best guess, and `earliest_ms` and `latest_ms` are the likely range.
+    #[schemars(with = "Value")]
     pub expected_end: Option<ExpectedEnd>,
     /// Lost trials, and the jobs that repeat trials.
     #[serde(flatten)]
     pub losses: TrialLosses,
-    /// Whether `sweep retry` has trials to begin again; `None` for other users than the owner.
+    /// Whether `sweep retry` has trials to begin again; `null` for other users than the owner.
     pub can_retry: Option<bool>,
     /// Why a sweep that has not ended has no expected end, as a clause.
     pub end_note: Option<String>,
@@ -69,29 +79,33 @@ pub struct SweepView {
     /// Values of that trial, without those of `idle_keys`.
     #[serde(default)]
     pub best_values: BTreeMap<String, String>,
-    /// Number of seeds in each group, if the sweep ranks by their mean.
+    /// Number of seeds in each group, only with `sweep_mean_over_seeds`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mean_over_seeds: Option<usize>,
-    /// Sample standard deviation of the values whose mean is `best_value`.
+    /// With that key, the sample standard deviation of the values whose mean is `best_value`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub best_std: Option<f64>,
-    /// Reason why the best is ahead of the next, if their values are equal.
+    /// Why the best is ahead of the next, only if their values are equal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tie_break: Option<String>,
-    /// Reason why the values of its trials are not comparable, if their results show one.
+    /// A warning, only if trials were measured on different validation rows, a stopped one is
+    /// ranked, or rungs compare different amounts of training.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomparable: Option<String>,
-    /// Warnings of the check of the best trial's result.
+    /// Warnings of the check of the best trial's result, only if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub best_warnings: Vec<String>,
-    /// Indices of the rungs at which the validation loss decides which trials continue.
+    /// Indices of the rungs that prune by the validation loss, only if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rungs_by_loss: Vec<u32>,
-    /// Keys whose best value lies at an edge of the search, once the sweep has ended.
+    /// Only after the end, and if there are any: the keys whose best value lies at an edge of the
+    /// search. That is an end of a list of three or more numbers, or the outer tenth of a range, or
+    /// its outer quarter if nothing was tried further out. A tie is no edge, but if no trial has
+    /// improved the model, the lowest `learning_rate` is one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<SweepEdge>,
-    /// Trials that are ranked although they were stopped. Their last result has the last rung,
-    /// whatever they have seen.
+    /// Only if there are any: the trials that are ranked although they were stopped. Their last
+    /// result has the last rung, whatever they have seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_trials: Vec<StoppedTrial>,
 }
@@ -285,24 +299,25 @@ serde_with_status!(SweepView, "SweepView::serialize");
 serde_with_status!(SweepSummary, "SweepSummary::serialize");
 
 /// Trial that is ranked by the weights which a stop has kept.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StoppedTrial {
     /// Its job.
     pub job: JobId,
-    /// Share of its steps that it has trained, from 0 to 1; `None` if their number is unknown.
+    /// Share of its steps that it has trained, from 0 to 1; `null` if their number is unknown.
     pub seen: Option<f64>,
 }
 
 /// Key of a sweep whose best value may lie outside its search.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SweepEdge {
     /// Recipe key.
     pub key: String,
-    /// End of its values at which the best lies.
+    /// `low` or `high`: the end of its values at which the best lies.
+    #[schemars(with = "Value")]
     pub side: EdgeSide,
     /// Valid number beyond that end.
     pub next: Value,
-    /// Finding and remedy, for users.
+    /// The warning with its remedy.
     pub message: String,
 }
 
@@ -317,7 +332,7 @@ pub enum EdgeSide {
 }
 
 /// Numbers of a sweep's trials. One that was cancelled, stopped without a value or replaced is in none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TrialCounts {
     /// Trials that have run to the end, diverged, or are ranked after a stop.
@@ -328,22 +343,24 @@ pub struct TrialCounts {
     pub waiting: u64,
     /// Trials that were ended because others were better.
     pub pruned: u64,
-    /// Results that the sweep lacks because of failures, as [`TrialLosses::of`] decides.
+    /// The same as `lost_trials`.
     pub lost: u64,
 }
 
 /// Trials that a sweep has lost, and the jobs that repeat trials.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TrialLosses {
     /// Number of results that the sweep lacks because of failures.
     #[serde(rename = "lost_trials")]
     pub lost: u64,
-    /// That number with a reason and the remedy; `None` if it is 0.
+    /// That number with a reason and the remedy; `null` if it is 0.
     #[serde(rename = "lost_message")]
     pub message: Option<String>,
-    /// Jobs that repeat trials, oldest first.
+    /// Jobs that retry or resume trials, oldest first. Each has its `job`, the index of its
+    /// `trial`, and an `obstacle` unless it fills that trial.
     #[serde(rename = "repeated_trials")]
+    #[schemars(with = "Value")]
     pub repeats: Vec<RepeatedTrial>,
 }
 

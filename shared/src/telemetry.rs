@@ -1,10 +1,11 @@
 //! Current state of a GPU, as reported by its driver. It is only displayed and not part of the
 //! replicated log, because it changes too often.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// State of a GPU at one moment. Values that the driver does not report are `None`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Telemetry {
     /// Compute utilisation in percent.
     pub utilization_percent: Option<u32>,
@@ -12,7 +13,8 @@ pub struct Telemetry {
     pub celsius: Option<u32>,
     /// Power draw in milliwatts.
     pub milliwatts: Option<u32>,
-    /// Reasons for reduced clocks.
+    /// Why its clocks are reduced: any of `power`, `heat`, `power_brake` and `clocks`.
+    #[schemars(with = "serde_json::Value")]
     pub throttled: Vec<Throttle>,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{UserName, format_duration};
@@ -112,30 +113,32 @@ pub struct UserLimits {
 }
 
 /// Limit that concerns a job, with its numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// `limit`: `priority`, `gpus` or `time`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "limit", rename_all = "snake_case")]
 pub enum JobLimit {
     /// The job asks for a higher priority than its user may have.
     Priority {
-        /// Priority of the job as submitted.
+        /// For `priority`, the priority that the job asks for.
         requested: i32,
-        /// Highest priority of the user.
+        /// The highest priority, or number of GPUs, that its user may have.
         max: i32,
     },
     /// The job's user has a limit of GPUs.
     Gpus {
-        /// Number of the user's jobs on GPUs.
+        /// For `gpus`, the number of the user's jobs on GPUs.
         in_use: u32,
         /// Highest number.
         max: u32,
     },
     /// The job's time on GPUs is limited. All times are sums over its attempts, in milliseconds.
     Time {
-        /// Time so far.
+        /// For `time`, the duration so far.
         used_ms: u64,
-        /// Forecast of the whole time, if there is one.
+        /// Forecast of the whole duration, if there is one.
         expected_ms: Option<u64>,
-        /// Time at which the job is stopped.
+        /// Duration at which the job is stopped.
         max_ms: u64,
     },
 }

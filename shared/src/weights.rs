@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::generation::is_part_file;
@@ -52,9 +53,10 @@ impl fmt::Display for Weights {
 }
 
 /// End of a job before its last step, with a result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stop {
-    /// Weights that become the result.
+    /// Whether the `best` or the `latest` weights become the result.
+    #[schemars(with = "serde_json::Value")]
     pub weights: Weights,
     /// Cause as a clause, such as "stopped by ann".
     pub reason: String,

@@ -1,16 +1,25 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
 use fleetune_shared::result_filter::ResultKind;
 use fleetune_shared::view::JobSummary;
-use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
-use serde_json::{Value, json};
+use fleetune_shared::{
+    AdapterConfig, Annotation, Artifact, ByteSize, JobId, Lineage, RewardProgress,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::jobs::{listed_names, listed_values, short_name, tags};
 use super::measure::MeasureColumns;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
+use super::{
+    Colour, Section, Show, Style, Table, iso, local_time, sanitize_line, shortened, to_json,
+    yaml_line,
+};
 
 /// Parts of the names of the modules that only images reach.
 const VISION_PARTS: [&str; 7] = [
@@ -82,32 +91,26 @@ impl Show for AdapterList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |job: &JobSummary| {
-            let mut value = json!({
-                "job": job.id,
-                "name": job.name,
-                "artifact": job.artifact,
-                "bytes": job.artifact.as_ref().map(|a| a.bytes()),
-                "loss": job.loss,
-                "eval_loss": job.eval_loss,
-                "model_name": job.model_name,
-                "data_names": job.data_names,
-                "stopped": job.was_stopped(),
-                "lineage": job.lineage,
-                "ended": job.ended_ms.map(iso),
-                "result_kind": kind(job),
-                "user": job.user,
-                "tags": job.annotation.tags,
-                "note": job.annotation.note,
-                "sweep": job.sweep,
-                "sweep_keys": job.sweep_keys,
-            });
-            if let Some(rewards) = job.rewards {
-                value["rewards"] = json!(rewards);
-            }
-            value
-        };
-        self.0.iter().map(one).collect()
+        let rows = self.0.iter().map(|job| ResultJson {
+            job: job.id,
+            name: &job.name,
+            artifact: job.artifact.as_ref(),
+            bytes: job.artifact.as_ref().map(|it| it.bytes().0),
+            loss: job.loss,
+            eval_loss: job.eval_loss,
+            model_name: job.model_name.as_deref(),
+            data_names: &job.data_names,
+            stopped: job.was_stopped(),
+            lineage: job.lineage.as_ref(),
+            ended: job.ended_ms.map(iso),
+            result_kind: kind(job),
+            user: &job.user,
+            annotation: &job.annotation,
+            sweep: job.sweep.as_deref(),
+            sweep_keys: &job.sweep_keys,
+            rewards: job.rewards,
+        });
+        to_json(&Vec::from_iter(rows))
     }
 
     fn quiet(&self) -> String {
@@ -194,7 +197,7 @@ impl Show for AdapterCard {
             sanitize_line(config.base_model_name_or_path.as_deref().unwrap_or("not named")),
         );
         line("size", self.bytes.to_string());
-        let prompting = json!(self.prompting);
+        let prompting = to_json(&self.prompting);
         for (at, (key, value)) in prompting.as_object().into_iter().flatten().enumerate() {
             line(if at == 0 { "prompt" } else { "" }, yaml_line(key, value));
         }
@@ -230,12 +233,12 @@ impl Show for AdapterCard {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "config": self.config.to_json(),
-            "bytes": self.bytes,
-            "lineage": self.lineage,
-            "prompt_format": self.prompting,
-            "lints": self.lints,
+        to_json(&AdapterJson {
+            config: self.config.to_json(),
+            bytes: self.bytes.0,
+            lineage: self.lineage.as_ref(),
+            prompt_format: &self.prompting,
+            lints: &self.lints,
         })
     }
 
@@ -244,30 +247,55 @@ impl Show for AdapterCard {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const LIST_KEYS: &str = "\
-## Adapters and models
+pub(crate) const RESULTS: Section = Section::of::<ResultJson<'_>>("## Adapters and models");
+pub(crate) const ADAPTER: Section = Section::of::<AdapterJson<'_>>("### One adapter");
 
-`adapters` prints a list of results.
+/// `adapters` prints a list of results.
+#[derive(Serialize, JsonSchema)]
+struct ResultJson<'a> {
+    /// `job`, `name`, `ended`, `stopped`: The job, the time of its end, and whether it was stopped
+    /// early.
+    job: JobId,
+    name: &'a str,
+    /// `artifact`, `lineage`, `bytes`:
+    /// [The files and what they were made from](#files-and-lineage), and their size.
+    artifact: Option<&'a Artifact>,
+    bytes: Option<u64>,
+    /// `user`, `tags`, `note`, `sweep`, `sweep_keys`, `loss`, `eval_loss`, `rewards`, `model_name`,
+    /// `data_names`: The same as in [the job](#jobs).
+    loss: Option<f64>,
+    eval_loss: Option<f64>,
+    model_name: Option<&'a str>,
+    data_names: &'a [String],
+    stopped: bool,
+    lineage: Option<&'a Lineage>,
+    ended: Option<String>,
+    /// `adapter`, `model`, `report` or `rows`.
+    result_kind: Option<&'a str>,
+    user: &'a str,
+    #[serde(flatten)]
+    annotation: &'a Annotation,
+    sweep: Option<&'a str>,
+    sweep_keys: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rewards: Option<RewardProgress>,
+}
 
-- `job`, `name`, `ended`, `stopped`: The job, the time of its end, and whether it was stopped
-    early.
-- `artifact`, `lineage`, `bytes`: [The files and what they were made from](#files-and-lineage),
-    and their size.
-- `result_kind`: `adapter`, `model`, `report` or `rows`.
-- `user`, `tags`, `note`, `sweep`, `sweep_keys`, `loss`, `eval_loss`, `rewards`, `model_name`,
-    `data_names`: The same as in [the job](#jobs).";
-
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const CARD_KEYS: &str = "\
-### One adapter
-
-`adapters show` prints one object.
-
-- `config`, `bytes`: The adapter's configuration for PEFT, and its size.
-- `lineage`: [What it was made from](#files-and-lineage).
-- `prompt_format`: How it is prompted.
-- `lints`: What other programs cannot do with it, each with `reader` and `message`.";
+/// `adapters show` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct AdapterJson<'a> {
+    /// `config`, `bytes`: The adapter's configuration for PEFT, and its size.
+    config: Value,
+    bytes: u64,
+    /// [What it was made from](#files-and-lineage).
+    lineage: Option<&'a Lineage>,
+    /// How it is prompted.
+    #[schemars(with = "Value")]
+    prompt_format: &'a Prompting,
+    /// What other programs cannot do with it, each with `reader` and `message`.
+    #[schemars(with = "Value")]
+    lints: &'a [Lint],
+}
 
 #[cfg(test)]
 mod tests {

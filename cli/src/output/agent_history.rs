@@ -1,13 +1,15 @@
 //! Hours and incidents of one agent, and of all.
 
-use fleetune_shared::Day;
 use fleetune_shared::agent_history::{
     AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
-use serde_json::{Map, Value, json};
+use fleetune_shared::{Day, JobId};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use super::usage::{date, hours_text};
-use super::{Field, Show, Style, Table, iso, local_time, sanitize_line};
+use super::{Field, Section, Show, Style, Table, iso, local_time, sanitize_line, to_json};
 
 /// Headings of [`hours`].
 const COLUMNS: [&str; 8] =
@@ -57,19 +59,6 @@ fn kind_word(kind: IncidentKind) -> &'static str {
     }
 }
 
-/// Returns the keys that both commands have.
-fn summary_json(history: &MachineHistory) -> Value {
-    let incident = |it: &AgentIncident| json!({"at": iso(it.at_ms), "kind": it.kind, "message": it.message, "jobs": it.jobs});
-    json!({
-        "agent": history.agent,
-        "since": day(history.since_ms),
-        "known_since": history.known_since_ms.map(iso),
-        "hours": hours_json(&history.total),
-        "incidents": history.incidents.iter().map(incident).collect::<Vec<_>>(),
-        "lacks_incidents": history.lacks_incidents,
-    })
-}
-
 impl AgentCard<'_> {
     fn periods(&self, style: Style) -> String {
         let mut table = Table::new(style, &[&["UTC"][..], &COLUMNS[..]].concat());
@@ -113,11 +102,16 @@ impl Show for AgentCard<'_> {
     }
 
     fn json(&self) -> Value {
-        let period = |it: &AgentPeriod| json!({"start": day(it.start_ms), "days": it.days, "hours": hours_json(&it.time)});
-        let mut value = summary_json(self.history);
-        value["periods"] = self.history.periods.iter().map(period).collect();
-        value["now"] = json!(self.now.json().get(0));
-        value
+        let period = |it: &AgentPeriod| PeriodJson {
+            start: day(it.start_ms),
+            days: it.days,
+            hours: hours_json(&it.time),
+        };
+        to_json(&HistoryJson {
+            periods: Some(self.history.periods.iter().map(period).collect()),
+            now: Some(self.now.json()[0].clone()),
+            ..HistoryJson::of(self.history)
+        })
     }
 
     fn quiet(&self) -> String {
@@ -149,7 +143,7 @@ impl Show for AgentHours<'_> {
     }
 
     fn json(&self) -> Value {
-        self.0.iter().map(summary_json).collect()
+        to_json(&Vec::from_iter(self.0.iter().map(HistoryJson::of)))
     }
 
     fn quiet(&self) -> String {
@@ -157,21 +151,70 @@ impl Show for AgentHours<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### History of agents
+pub(crate) const AGENT_HISTORY: Section = Section::of::<HistoryJson<'_>>("### History of agents");
 
-`agent show` prints one object, and `agent history` a list of them without `now` and `periods`.
+/// `agent show` prints one object, and `agent history` a list of them without `now` and `periods`.
+#[derive(Serialize, JsonSchema)]
+struct HistoryJson<'a> {
+    /// `agent`, `now`: The agent's name, and its item in `agent list`.
+    agent: &'a str,
+    /// The first date that counts, in UTC.
+    since: String,
+    /// The time at which the stored history begins; `null` until it has begun.
+    known_since: Option<String>,
+    /// `hours.offered`, `hours.jobs`, `hours.booked`, `hours.idle`: The hours for which the fleet
+    /// had the GPU, and their three parts. Jobs that share the GPU count once.
+    ///
+    /// `hours.owner`, `hours.drained`, `hours.faulty`, `hours.offline`: The other hours, by their
+    /// reason.
+    hours: Value,
+    incidents: Vec<IncidentJson<'a>>,
+    /// Whether older incidents of these days may have been dropped.
+    lacks_incidents: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    periods: Option<Vec<PeriodJson>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    now: Option<Value>,
+}
 
-- `agent`, `now`: The agent's name, and its item in `agent list`.
-- `since`: The first date that counts, in UTC.
-- `known_since`: The time at which the stored history begins; `null` until it has begun.
-- `hours.offered`, `hours.jobs`, `hours.booked`, `hours.idle`: The hours for which the fleet had
-    the GPU, and their three parts. Jobs that share the GPU count once.
-- `hours.owner`, `hours.drained`, `hours.faulty`, `hours.offline`: The other hours, by their reason.
-- `periods.start`, `periods.days`, `periods.hours`: The first date, the length and the hours of each
-    day or week.
-- `incidents.at`, `incidents.message`, `incidents.jobs`: The time of each fault or disappearance,
-    its message, and the jobs whose attempts it ended.
-- `incidents.kind`: `machine_fault`, `restarted`, `gpu_error` or `disappeared`.
-- `lacks_incidents`: Whether older incidents of these days may have been dropped.";
+#[derive(Serialize, JsonSchema)]
+struct IncidentJson<'a> {
+    /// `at`, `message`, `jobs`: The time of each fault or disappearance, its message, and the jobs
+    /// whose attempts it ended.
+    at: String,
+    /// `machine_fault`, `restarted`, `gpu_error` or `disappeared`.
+    #[schemars(with = "Value")]
+    kind: IncidentKind,
+    message: &'a str,
+    jobs: &'a [JobId],
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PeriodJson {
+    /// `start`, `days`, `hours`: The first date, the length and the hours of each day or week.
+    start: String,
+    days: u32,
+    hours: Value,
+}
+
+impl<'a> HistoryJson<'a> {
+    /// Returns the keys that both commands have.
+    fn of(history: &'a MachineHistory) -> Self {
+        let incident = |it: &'a AgentIncident| IncidentJson {
+            at: iso(it.at_ms),
+            kind: it.kind,
+            message: &it.message,
+            jobs: &it.jobs,
+        };
+        Self {
+            agent: history.agent.as_str(),
+            since: day(history.since_ms),
+            known_since: history.known_since_ms.map(iso),
+            hours: hours_json(&history.total),
+            incidents: history.incidents.iter().map(incident).collect(),
+            lacks_incidents: history.lacks_incidents,
+            periods: None,
+            now: None,
+        }
+    }
+}

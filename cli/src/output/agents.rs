@@ -2,13 +2,16 @@
 
 use fleetune_shared::agent_status::ShownStatus;
 use fleetune_shared::view::AgentView;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::Value;
 
 use super::bar::bar;
 use super::bookings::{BookingCard, booking_line};
+use super::history::AccuracyJson;
 use super::phase::gpu_name;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, history, sanitize_line, time};
+use super::{Colour, Section, Show, Style, Table, sanitize_line, time, to_json};
 
 /// List of agents.
 pub(crate) struct AgentList<'a> {
@@ -181,14 +184,12 @@ impl Show for AgentList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |agent: &AgentView| {
-            let mut value = serde_json::to_value(agent).unwrap_or_default();
-            value["accuracy"] = history::accuracy(&agent.accuracy);
-            let booking = agent.booking.as_ref();
-            value["booking"] = booking.map_or(Value::Null, |it| BookingCard(it).json());
-            value
-        };
-        self.agents.iter().map(one).collect()
+        let rows = self.agents.iter().map(|agent| AgentJson {
+            agent,
+            accuracy: AccuracyJson::of(&agent.accuracy),
+            booking: agent.booking.as_ref().map(|it| BookingCard(it).json()),
+        });
+        to_json(&Vec::from_iter(rows))
     }
 
     fn quiet(&self) -> String {
@@ -221,53 +222,20 @@ impl Show for ChangedAgents {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Agents
+pub(crate) const AGENTS: Section = Section::of::<AgentJson<'_>>("## Agents");
 
-`agent list` prints a list of objects with these keys.
-`agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking`,
-`relative_speed`, `host_link` and `needed_upgrade`.
-
-- `name`, `version`: The agent and its version of Fleetune.
-- `needed_upgrade`: The version to install, as a sentence, if the agent gets no new job because
-    [its version](../operate/upgrade.md#different-versions) differs. Otherwise the key is missing.
-- `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
-- `temporary`: Whether it ends when it is idle, as in an allocation of a cluster.
-- `relative_speed`: Its measured speed, where the fastest GPU has 1. It is `null` until jobs have
-    compared it or its GPU model with the others.
-- `host_link.bus_bytes_per_second`, `host_link.lockable_bytes`: The rate of copies from host memory
-    to its GPU, and the most host memory that its driver locks, as
-    [the self-test](../operate/gpus.md#the-bus-and-locked-memory) has measured them. Each is `null`
-    if it was not measured, and the second also if no limit was met.
-- `host_link.whole_machine`: `true` if it offers all memory of its machine, so that
-    [the owner's reserve](fleet-rules.md#host-memory) counts. Otherwise the key is missing.
-- `host_link.programs_bytes`: The memory of such a machine that other programs than the fleet's jobs
-    use. The key is missing for other agents.
-- `jobs`: The numbers of its jobs.
-- `booking`: The [booking](#bookings) that has its GPU, or `null`.
-- `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the
-    memory that a new job could get, which is 0 while the agent takes none.
-- `offer.gpu.name`, `offer.gpu.vram_bytes_total`, `offer.gpu.compute_capability`,
-    `offer.gpu.device`: Its GPU.
-- `offer.vram_bytes_foreign`: The memory that other programs use.
-- `offer.availability`: [Whether the GPU takes jobs](#availability-of-a-gpu).
-- `offer.max_jobs_per_gpu`, `offer.labels`: The owner's limit of jobs, and the labels that jobs
-    can require.
-- `offer.host_memory_bytes`, `offer.host_id`: The memory of its machine, and a number that agents
-    have in common if they share that memory.
-- `offer.blobs_cached`, `offer.share`: The hashes of the large files in its cache, and the address
-    at which other agents can fetch them.
-- `offer.serves`, `offer.trains_online`: True if its version runs servers, or the tasks that learn
-    from rewards; otherwise absent.
-- `offer.allowed_rewards.commands`, `offer.allowed_rewards.hosts`, `offer.allowed_rewards.python`:
-    The rewards that [its owner allows](../operate/owners.md#allow-reward-code). `python` is true
-    or absent, and without any permission `allowed_rewards` is absent.
-- `telemetry.utilization_percent`, `telemetry.celsius`, `telemetry.milliwatts`: The load,
-    temperature and power of the GPU.
-- `telemetry.throttled`: Why its clocks are reduced: any of `power`, `heat`, `power_brake` and
-    `clocks`.
-- `accuracy`: [How far estimates were off](#accuracy-of-estimates) there.";
+/// `agent list` prints a list of objects with these keys. `agent drain`, `agent pause` and
+/// `agent resume` leave out `temporary`, `booking`, `relative_speed`, `host_link` and
+/// `needed_upgrade`.
+#[derive(Serialize, JsonSchema)]
+struct AgentJson<'a> {
+    #[serde(flatten)]
+    agent: &'a AgentView,
+    /// [How far estimates were off](#accuracy-of-estimates) there.
+    accuracy: AccuracyJson,
+    /// The [booking](#bookings) that has its GPU, or `null`.
+    booking: Option<Value>,
+}
 
 #[cfg(test)]
 mod tests {

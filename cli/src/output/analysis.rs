@@ -9,29 +9,36 @@ use fleetune_analysis::statistics::Estimate;
 use fleetune_analysis::surest::SurestRows;
 use fleetune_analysis::{Class, Confusion, Difference, Labels, Page};
 use fleetune_scheduler::compare::direction::Directions;
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::answer_rows::{paragraphs, row_number};
-use super::{Field, Show, Style, Table, sanitize_line, shortened};
+use super::{Field, Section, Show, Style, Table, sanitize_line, shortened, to_json};
 
 /// Characters of a name or a label in a table.
 const ANSWER_CHARS: usize = 40;
 const ABOUT_THESE_WEIGHTS: &str = "this test compares one run of each recipe, and another seed \
     may change the outcome; `fleetune compare` tests recipes that ran with several seeds";
 
-#[derive(Serialize)]
+/// `answers` prints one object.
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct ErrorAnalysis {
+    /// The analysed model.
     pub(crate) name: String,
     pub(crate) analysis: Summary,
+    /// The [`analysis`](#error-analysis) of the base.
     pub(crate) base: Option<Summary>,
-    /// Name of the model that `difference` and `contrasts` compare with.
+    /// The model that `difference` and `contrasts` compare with.
     pub(crate) against: String,
-    /// Scores of that model, unless it is the base.
+    /// With `--against`, the [`analysis`](#error-analysis) of that model, unless it is the base.
     pub(crate) other: Option<Summary>,
+    /// [The difference](#difference-between-two-models) from that model.
     pub(crate) difference: Option<Difference>,
+    /// [The tests](#test-of-a-score) against that model: of the main score or `--metric`, and for
+    /// labels also of accuracy and `macro_f1`.
     pub(crate) contrasts: Vec<Contrast>,
-    /// Score by which the rows are chosen and ordered.
+    /// The score that chooses and orders `rows`, or `null` for the order of the file.
     pub(crate) listed_by: Option<String>,
     #[serde(flatten)]
     pub(crate) page: Page,
@@ -244,7 +251,7 @@ impl Show for ErrorAnalysis {
     }
 
     fn json(&self) -> Value {
-        json!(self)
+        to_json(self)
     }
 
     fn quiet(&self) -> String {
@@ -252,51 +259,4 @@ impl Show for ErrorAnalysis {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### Error analysis
-
-`answers` prints one object.
-
-- `name`: The analysed model.
-- `analysis.rows`, `analysis.metric`: The number of completions, and the main one of the metrics
-    that count verdicts.
-- `analysis.metrics.name`, `analysis.metrics.value`, `analysis.metrics.rows`: A list of all scores,
-    the main one first, each with its value and its number of scored rows.
-- `analysis.metrics.low`, `analysis.metrics.high`: Its confidence interval, or `null`.
-- `analysis.metrics.right`: The rows that score 1 if all others score 0, and else `null`.
-- `analysis.metrics.of_verdicts`: Whether it follows from `correct`, and not from a scorer or reward.
-- `analysis.metrics.baselines.name`, `analysis.metrics.baselines.value`: Its value for the trivial
-    answers `commonest_answer`, `commonest_choice` and `copied_question`.
-- `analysis.metrics.label_sets`: For `label_f1`, an object with `micro_f1`, `macro_f1`, `samples_f1`
-    and `classes`, as in `analysis.labels`.
-- `analysis.scores.NAME.right`, `analysis.scores.NAME.rows`, `analysis.scores.NAME.value`: For
-    each metric that counts verdicts, the right rows, all rows and their quotient.
-- `analysis.scores.NAME.low`, `analysis.scores.NAME.high`: Its confidence interval.
-- `analysis.labels.macro_f1`: The mean F1 of the classes. `labels` is `null` if the rows expect no
-    labels.
-- `analysis.labels.classes.label`, `analysis.labels.classes.precision`,
-    `analysis.labels.classes.recall`, `analysis.labels.classes.f1`,
-    `analysis.labels.classes.support`: The scores of each class, and the number of rows that
-    expect it.
-- `analysis.labels.confusions.expected`, `analysis.labels.confusions.answer`,
-    `analysis.labels.confusions.count`: The commonest answers that are another label.
-- `analysis.labels.no_label`, `analysis.labels.no_label_answers.answer`,
-    `analysis.labels.no_label_answers.count`: The number of answers that are no label, and the
-    commonest of them.
-- `analysis.surest.percent`, `analysis.surest.rows`, `analysis.surest.probability_min`,
-    `analysis.surest.accuracy`: If the completions have a `probability`, the surest 50, 80 and 95 %
-    of them: their number with all ties, their lowest probability, and the share that is right.
-- `analysis.mark`: If a stop text or the token limit has spoiled some rows, a clause that counts them.
-- `analysis.tools`: If the model had tools, a clause that counts its calls.
-- `base`: The `analysis` of the base.
-- `against`, `difference`: The model that it is compared with, and
-    [the difference](#difference-between-two-models).
-- `contrasts`: [The tests](#test-of-a-score) against that model: of the main score or `--metric`,
-    and for labels also of accuracy and `macro_f1`.
-- `listed_by`: The score that orders `rows`, or `null` for the order of the file.
-- `other`: With `--against`, the `analysis` of that model, unless it is the base.
-- `rows`: [The listed completions](#saved-completions), without token ids. With `--against`, each
-    has that of the other model as `other`.
-- `total`, `next`: The length of the whole list, and the offset of its next part.
-- `common`: With `--against`, the number of rows that both models answered.";
+pub(crate) const ANALYSIS: Section = Section::of::<ErrorAnalysis>("### Error analysis");

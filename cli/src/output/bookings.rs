@@ -1,11 +1,13 @@
 //! Bookings of whole GPUs.
 
 use fleetune_shared::booking::{BookingPhase, BookingView};
-use fleetune_shared::format_duration;
-use serde_json::{Value, json};
+use fleetune_shared::{AgentName, format_duration};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::limits::user_label;
-use super::{Show, Style, Table, iso, local_time, sanitize_line};
+use super::{Section, Show, Style, Table, iso, local_time, sanitize_line, to_json};
 
 /// One booking, with what its user has to do.
 pub(crate) struct BookingCard<'a>(pub(crate) &'a BookingView);
@@ -103,25 +105,25 @@ impl Show for BookingCard<'_> {
 
     fn json(&self) -> Value {
         let it = self.0;
-        json!({
-            "id": it.id,
-            "user": it.user,
-            "phase": it.phase,
-            "priority": it.priority,
-            "hours": it.duration_ms as f64 / 3.6e6,
-            "requested": iso(it.requested_ms),
-            "waiting": it.waiting,
-            "expected_start": it.expected_start_ms.map(iso),
-            "started": it.started_ms.map(iso),
-            "end": it.end_ms.map(iso),
-            "end_reason": it.end_reason,
-            "agent": it.agent,
-            "gpu": it.gpu,
-            "vram_bytes": it.vram_bytes,
-            "host": it.location.as_ref().map(|place| &place.host),
-            "device": it.location.as_ref().map(|place| &place.device),
-            "note": it.note,
-            "private": it.private,
+        to_json(&BookingJson {
+            id: it.id.0,
+            user: &it.user,
+            phase: it.phase.as_str(),
+            priority: it.priority,
+            hours: it.duration_ms as f64 / 3.6e6,
+            requested: iso(it.requested_ms),
+            waiting: it.waiting.as_deref(),
+            expected_start: it.expected_start_ms.map(iso),
+            started: it.started_ms.map(iso),
+            end: it.end_ms.map(iso),
+            end_reason: it.end_reason.as_deref(),
+            agent: it.agent.as_ref(),
+            gpu: it.gpu.as_deref(),
+            vram_bytes: it.vram_bytes.map(|bytes| bytes.0),
+            host: it.location.as_ref().map(|place| place.host.as_str()),
+            device: it.location.as_ref().and_then(|place| place.device.as_deref()),
+            note: &it.note,
+            private: it.private,
         })
     }
 
@@ -158,25 +160,45 @@ impl Show for BookingList<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Bookings
+pub(crate) const BOOKINGS: Section = Section::of::<BookingJson<'_>>("## Bookings");
 
-`book`, `booking show` and `booking cancel` print one object, and `booking list` a list of them.
-
-- `id`, `user`, `priority`, `hours`, `requested`: Its number, and who asked for what and when.
-- `phase`: `waiting`, `active` or `ended`.
-- `waiting`, `expected_start`: Why it waits, and the forecast of its start.
-- `started`, `end`: Its start, and the time at which it will end or has ended.
-- `end_reason`: Why it has ended.
-- `agent`, `gpu`, `vram_bytes`: The agent, and the name and memory of its GPU.
-- `host`, `device`: The machine, and the value for `CUDA_VISIBLE_DEVICES`. A declared GPU has no
-    device.
-- `note`: Its user's note.
-- `private`: Whether it is another user's, so that `host`, `device` and `note` are empty.";
+/// `book`, `booking show` and `booking cancel` print one object, and `booking list` a list of them.
+#[derive(Serialize, JsonSchema)]
+struct BookingJson<'a> {
+    /// `id`, `user`, `priority`, `hours`, `requested`: Its number, and who asked for what and when.
+    id: u64,
+    user: &'a str,
+    /// `waiting`, `active` or `ended`.
+    phase: &'a str,
+    priority: i32,
+    hours: f64,
+    requested: String,
+    /// `waiting`, `expected_start`: Why it waits, and the forecast of its start.
+    waiting: Option<&'a str>,
+    expected_start: Option<String>,
+    /// `started`, `end`: Its start, and the time at which it will end or has ended.
+    started: Option<String>,
+    end: Option<String>,
+    /// Why it has ended.
+    end_reason: Option<&'a str>,
+    /// `agent`, `gpu`, `vram_bytes`: The agent, and the name and memory of its GPU.
+    agent: Option<&'a AgentName>,
+    gpu: Option<&'a str>,
+    vram_bytes: Option<u64>,
+    /// `host`, `device`: The machine, and the value for `CUDA_VISIBLE_DEVICES`. A declared GPU has
+    /// no device.
+    host: Option<&'a str>,
+    device: Option<&'a str>,
+    /// Its user's note.
+    note: &'a str,
+    /// Whether it is another user's, so that `host`, `device` and `note` are empty.
+    private: bool,
+}
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

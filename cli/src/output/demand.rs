@@ -1,9 +1,13 @@
 //! Demand for further GPUs, and what an autoscaler does about it.
 
 use fleetune_shared::demand::Demand;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::{Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands};
+use super::{
+    Section, Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands, to_json,
+};
 
 const UNKNOWN_SIZE: &str = "the fleet knows of no GPU this large, and refuses work that needs \
      one until an agent brings it or a submitter's `fleetune autoscale` announces it";
@@ -32,7 +36,7 @@ impl Show for DemandTable {
     }
 
     fn json(&self) -> Value {
-        json!(self.0)
+        to_json(&self.0)
     }
 
     fn quiet(&self) -> String {
@@ -41,15 +45,20 @@ impl Show for DemandTable {
 }
 
 /// Observations and actions of one round of an autoscaler.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct ScalingRound {
+    /// The fleet's [demand](#demand).
     pub(crate) demand: Demand,
+    /// `running`, `pending`: The number of its allocations before the round.
     pub(crate) running: u32,
     pub(crate) pending: u32,
+    /// `submitted`, `cancelled`: The number of allocations that the round has submitted and
+    /// cancelled.
     pub(crate) submitted: u32,
     pub(crate) cancelled: u32,
     /// Why allocations are pending, or why no more are submitted.
     pub(crate) notes: Vec<String>,
+    /// Whether it has only pretended to submit and cancel.
     pub(crate) dry_run: bool,
 }
 
@@ -80,40 +89,18 @@ impl ScalingRound {
     }
 
     pub(crate) fn json(&self, now_ms: u64) -> Value {
-        json!({
-            "time": iso(now_ms),
-            "demand": self.demand,
-            "running": self.running,
-            "pending": self.pending,
-            "submitted": self.submitted,
-            "cancelled": self.cancelled,
-            "notes": self.notes,
-            "dry_run": self.dry_run,
-        })
+        to_json(&RoundJson { time: iso(now_ms), round: self })
     }
 }
 
-pub(super) const JSON_KEYS: &str = "\
-### Demand
+pub(crate) const DEMAND: Section = Section::of::<Demand>("### Demand");
+pub(crate) const AUTOSCALING: Section = Section::of::<RoundJson<'_>>("### Autoscaling");
 
-`demand` prints one object.
-
-- `gpus`: The number of further GPUs that would get work now, one for each job and new trial.
-- `jobs`: The queued jobs among that work.
-- `new_trials`: The trials among it that their sweeps have not queued yet.
-- `left_out`: The queued jobs that would still wait.
-- `capped`: Whether the count has stopped at [its limit](limits.md#autoscaling).
-- `unknown_size`: Whether the fleet knows of only smaller GPUs, and so refuses the work that
-    needs this size.";
-
-pub(super) const ROUND_KEYS: &str = "\
-### Autoscaling
-
-`autoscale` prints one line for each round that differs from the previous one.
-
-- `time`: The time of the round.
-- `demand`: The fleet's [demand](#demand).
-- `running`, `pending`: The number of its allocations before the round.
-- `submitted`, `cancelled`: The number of allocations that the round has submitted and cancelled.
-- `notes`: Why allocations are pending, or why no more are submitted.
-- `dry_run`: Whether it has only pretended to submit and cancel.";
+/// `autoscale` prints one line for each round that differs from the previous one.
+#[derive(Serialize, JsonSchema)]
+struct RoundJson<'a> {
+    /// The time of the round.
+    time: String,
+    #[serde(flatten)]
+    round: &'a ScalingRound,
+}

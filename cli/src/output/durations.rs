@@ -2,10 +2,13 @@
 
 use fleetune_scheduler::ends::planned::GpuDuration;
 use fleetune_shared::Device;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::text::sanitize_line;
 use super::time::time_until;
+use super::{Section, to_json};
 
 /// Durations, or why there are none.
 #[derive(Debug, Default)]
@@ -62,19 +65,17 @@ impl Durations {
     }
 
     pub(crate) fn json(&self) -> Value {
-        let Self::ByGpu { kinds, rows_assumed } = self else { return json!([]) };
-        let one = |GpuDuration { gpu, count, forecast }: &GpuDuration| {
-            json!({
-                "gpu": gpu.as_ref().map(|gpu| &gpu.name),
-                "count": count,
-                "duration_ms": forecast.end.map(|end| end.at_ms),
-                "low_ms": forecast.end.map(|end| end.earliest_ms),
-                "high_ms": forecast.end.map(|end| end.latest_ms),
-                "rows_assumed": rows_assumed,
-                "note": forecast.note,
-            })
-        };
-        kinds.iter().map(one).collect()
+        let Self::ByGpu { kinds, rows_assumed } = self else { return Value::Array(Vec::new()) };
+        let rows = kinds.iter().map(|GpuDuration { gpu, count, forecast }| DurationJson {
+            gpu: gpu.as_ref().map(|gpu| gpu.name.as_str()),
+            count: *count,
+            duration_ms: forecast.end.map(|end| end.at_ms),
+            low_ms: forecast.end.map(|end| end.earliest_ms),
+            high_ms: forecast.end.map(|end| end.latest_ms),
+            rows_assumed: *rows_assumed,
+            note: forecast.note.as_deref(),
+        });
+        to_json(&Vec::from_iter(rows))
     }
 }
 
@@ -93,19 +94,26 @@ fn line(GpuDuration { gpu, count, forecast }: &GpuDuration) -> String {
     format!("  {}", sanitize_line(&format!("{place}: {time}{note}")))
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### Durations
+pub(crate) const DURATIONS: Section = Section::of::<DurationJson<'_>>("### Durations");
 
-`durations` has an object for each kind of the fleet's GPUs that the recipe allows, and is empty if
-no fleet was asked.
-
-- `gpu`, `count`: The name of the GPUs, and their number.
-- `duration_ms`, `low_ms`, `high_ms`: The duration and its range, by the speed of similar jobs on
-    these GPUs.
-- `note`: Why those are `null`.
-- `rows_assumed`: The rows for which the duration holds, if the recipe counts epochs and the data
-    was not counted.";
+/// `durations` has an object for each kind of the fleet's GPUs that the recipe allows, and is empty
+/// if no fleet was asked.
+#[derive(Serialize, JsonSchema)]
+struct DurationJson<'a> {
+    /// `gpu`, `count`: The name of the GPUs, and their number.
+    gpu: Option<&'a str>,
+    count: usize,
+    /// `duration_ms`, `low_ms`, `high_ms`: The duration and its range, by the speed of similar jobs
+    /// on these GPUs.
+    duration_ms: Option<u64>,
+    low_ms: Option<u64>,
+    high_ms: Option<u64>,
+    /// The rows for which the duration holds, if the recipe counts epochs and the data was not
+    /// counted.
+    rows_assumed: Option<u64>,
+    /// Why the duration is `null`.
+    note: Option<&'a str>,
+}
 
 #[cfg(test)]
 mod tests {

@@ -6,12 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, JobSummary, Verdict};
 use fleetune_shared::{AgentName, JobId, JobLimit};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::phase::gpu_name;
 use super::table::Field;
 use super::{
-    Colour, Show, Style, Table, estimate, estimated_for, local_time, oom_retry, sanitize_line,
+    Colour, Section, Show, Style, Table, estimate, estimated_for, local_time, oom_retry,
+    sanitize_line, to_json,
 };
 
 /// Explanation of one job by the scheduler.
@@ -163,10 +166,11 @@ impl Show for ExplanationReport<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut value = serde_json::to_value(self.explanation).unwrap_or_default();
-        value["placed_on"] = json!(self.placed_on.first());
-        value["vram_bytes_needed"] = json!(self.explanation.estimate.total());
-        value
+        to_json(&ExplanationJson {
+            explanation: self.explanation,
+            placed_on: self.placed_on.first().copied(),
+            vram_bytes_needed: self.explanation.estimate.total().0,
+        })
     }
 
     fn quiet(&self) -> String {
@@ -200,46 +204,30 @@ impl Refusals<'_> {
     pub(crate) fn json(&self) -> Value {
         let one = |(name, why): &(String, Explanation)| {
             let mut value = ExplanationReport::new(why, None).json();
-            value["name"] = json!(name);
+            value["name"] = to_json(name);
             value
         };
         self.0.iter().map(one).collect()
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Why a job waits
+pub(crate) const EXPLANATION: Section = Section::of::<ExplanationJson<'_>>("## Why a job waits");
 
-`job explain` prints one object.
-
-- `summary`, `hint`: The reason in one sentence, and a change that would make the job fit or start
-    earlier.
-- `estimate`, `vram_bytes_needed`: [The parts of the estimate](#parts-of-an-estimate), and their
-    sum.
-- `ahead`: The jobs that go first.
-- `expected_start_ms`, `start_note`: The expected start, and why it is unknown or what it ignores.
-- `placed_on`: The agent of a job that has one already; of several, the first by name.
-- `oom_retry`: [How the job is tried since it ran out of memory](#retries-after-oom).
-- `gpus.agent`, `gpus.gpu`: Each agent with [its GPU](#agents).
-- `gpus.verdict`, `gpus.reason`: `fits`, `busy` (no memory now), `full` (no further job now),
-    `unsuitable`, `too_small`, `disconnected`, `draining` or `unavailable`, and the cause in
-    words.
-- `gpus.vram_bytes_needed`, `gpus.vram_bytes_available`: The memory that the job needs there, and
-    the memory that a new job could get.
-- `gpus.vram_bytes_reserved`, `gpus.vram_bytes_foreign`, `gpus.vram_bytes_margin`: The memory of
-    other jobs, that of other programs, and the margin that is never reserved.
-- `gpus.jobs`, `gpus.jobs_max`: The number of jobs on the GPU, and the most that it takes.
-- `limits.limit`: `priority`, `gpus` or `time`. The list `limits` is there only while
-    [quotas](../operate/scheduling-and-quotas.md) concern the job.
-- `limits.requested`, `limits.in_use`, `limits.max`: The priority that the job asks for, or the
-    GPUs that its user has, and the highest that is allowed.
-- `limits.used_ms`, `limits.expected_ms`, `limits.max_ms`: For `time`, the used, the expected and
-    the allowed duration in milliseconds.";
+/// `job explain` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct ExplanationJson<'a> {
+    #[serde(flatten)]
+    explanation: &'a Explanation,
+    /// The agent of a job that has one already; of several, the first by name.
+    placed_on: Option<&'a AgentName>,
+    /// The sum of the parts of `estimate`.
+    vram_bytes_needed: u64,
+}
 
 #[cfg(test)]
 mod tests {
     use fleetune_shared::Estimate;
+    use serde_json::json;
 
     use super::*;
     use crate::output::tests::views::explanation;

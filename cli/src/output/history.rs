@@ -3,9 +3,11 @@
 
 use fleetune_shared::view::HistoryView;
 use fleetune_shared::{Accuracy, AttemptEnd, AttemptRecord, Device, PeakSource, Ratio};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::{Colour, Field, Show, Style, Table};
+use super::{Colour, Field, Section, Show, Style, Table, to_json};
 
 /// Accuracy and corrections of the fleet's estimates.
 pub(crate) struct CalibrationReport<'a>(pub(crate) &'a HistoryView);
@@ -19,19 +21,6 @@ pub(super) fn percent(ratio: Option<Ratio>) -> String {
 fn out_of_memory(accuracy: &Accuracy) -> String {
     let rate = accuracy.out_of_memory_rate();
     rate.map_or_else(|| "–".into(), |rate| format!("{:.1} %", rate * 100.0))
-}
-
-/// Converts an accuracy to JSON. Ratios are from 0 to 1, memory × time is in GiB·h.
-pub(super) fn accuracy(accuracy: &Accuracy) -> Value {
-    json!({
-        "attempts": accuracy.attempts,
-        "out_of_memory": accuracy.out_of_memory,
-        "out_of_memory_rate": accuracy.out_of_memory_rate(),
-        "compared": accuracy.compared,
-        "error_median": accuracy.error_median.map(Ratio::as_f64),
-        "error_p90": accuracy.error_p90.map(Ratio::as_f64),
-        "wasted_gib_h": accuracy.wasted_gib_h(),
-    })
 }
 
 /// Describes an ended attempt in one line.
@@ -131,28 +120,27 @@ impl Show for CalibrationReport<'_> {
 
     fn json(&self) -> Value {
         let HistoryView { fleet, agents, corrections } = self.0;
-        let agents = agents.iter().map(
-            |history| json!({"agent": history.agent, "accuracy": accuracy(&history.accuracy)}),
-        );
-        let corrections = corrections.iter().map(|one| {
-            json!({
-                "gpu": one.family.name(),
-                "device": one.family.device,
-                "method": one.method,
-                "dtype": one.dtype,
-                "attention": one.attention,
-                "tokens_max": one.tokens_max,
-                "peak_source": one.peak_source,
-                "samples": one.samples,
-                "ratio_median": one.ratio_median.as_f64(),
-                "ratio_max": one.ratio_max.as_f64(),
-                "correction": one.correction.as_f64(),
-            })
+        let agents = agents.iter().map(|it| AgentAccuracy {
+            agent: it.agent.as_str(),
+            accuracy: AccuracyJson::of(&it.accuracy),
         });
-        json!({
-            "fleet": accuracy(fleet),
-            "agents": agents.collect::<Vec<_>>(),
-            "corrections": corrections.collect::<Vec<_>>(),
+        let corrections = corrections.iter().map(|one| CorrectionJson {
+            gpu: one.family.name(),
+            device: one.family.device,
+            method: &one.method,
+            dtype: &one.dtype,
+            attention: &one.attention,
+            tokens_max: one.tokens_max,
+            peak_source: one.peak_source,
+            samples: one.samples,
+            ratio_median: one.ratio_median.as_f64(),
+            ratio_max: one.ratio_max.as_f64(),
+            correction: one.correction.as_f64(),
+        });
+        to_json(&CalibrationJson {
+            fleet: AccuracyJson::of(fleet),
+            agents: agents.collect(),
+            corrections: corrections.collect(),
         })
     }
 
@@ -161,27 +149,74 @@ impl Show for CalibrationReport<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### Corrections of estimates
+pub(crate) const CORRECTIONS: Section =
+    Section::of::<CalibrationJson<'_>>("### Corrections of estimates");
+pub(crate) const ACCURACY: Section = Section::of::<AccuracyJson>("### Accuracy of estimates");
 
-`estimate --history` prints one object.
+/// `estimate --history` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct CalibrationJson<'a> {
+    /// [The accuracy](#accuracy-of-estimates) in the whole fleet.
+    fleet: AccuracyJson,
+    agents: Vec<AgentAccuracy<'a>>,
+    corrections: Vec<CorrectionJson<'a>>,
+}
 
-- `fleet`: [The accuracy](#accuracy-of-estimates) in the whole fleet.
-- `agents.agent`, `agents.accuracy`: The same for each agent.
-- `corrections.gpu`, `corrections.device`, `corrections.method`, `corrections.dtype`,
-    `corrections.attention`, `corrections.tokens_max`, `corrections.peak_source`: The kind of
-    attempts that a correction is for.
-- `corrections.samples`, `corrections.ratio_median`, `corrections.ratio_max`: Their number, and
-    the median and the highest ratio of peak to estimate.
-- `corrections.correction`: The factor that new estimates get.";
+#[derive(Serialize, JsonSchema)]
+struct AgentAccuracy<'a> {
+    /// `agent`, `accuracy`: [The same](#accuracy-of-estimates) for each agent.
+    agent: &'a str,
+    accuracy: AccuracyJson,
+}
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const ACCURACY_KEYS: &str = "\
-### Accuracy of estimates
+#[derive(Serialize, JsonSchema)]
+struct CorrectionJson<'a> {
+    /// `gpu`, `device`, `method`, `dtype`, `attention`, `tokens_max`, `peak_source`: The kind of
+    /// attempts that a correction is for.
+    gpu: &'a str,
+    #[schemars(with = "Value")]
+    device: Device,
+    method: &'a str,
+    dtype: &'a str,
+    attention: &'a str,
+    tokens_max: u64,
+    #[schemars(with = "Value")]
+    peak_source: PeakSource,
+    /// `samples`, `ratio_median`, `ratio_max`: Their number, and the median and the highest ratio
+    /// of peak to estimate.
+    samples: u64,
+    ratio_median: f64,
+    ratio_max: f64,
+    /// The factor that new estimates get.
+    correction: f64,
+}
 
-- `attempts`, `out_of_memory`, `out_of_memory_rate`: The attempts that finished or ran out of
-    memory, and the number and share of the latter.
-- `compared`, `error_median`, `error_p90`: The attempts with a known error, and the median and
-    90th percentile of that error.
-- `wasted_gib_h`: The memory that was reserved and not used, in GiB times hours.";
+#[derive(Serialize, JsonSchema)]
+pub(super) struct AccuracyJson {
+    /// `attempts`, `out_of_memory`, `out_of_memory_rate`: The attempts that finished or ran out of
+    /// memory, and the number and share of the latter.
+    attempts: u64,
+    out_of_memory: u64,
+    out_of_memory_rate: Option<f64>,
+    /// `compared`, `error_median`, `error_p90`: The attempts with a known error, and the median and
+    /// 90th percentile of that error.
+    compared: u64,
+    error_median: Option<f64>,
+    error_p90: Option<f64>,
+    /// The memory that was reserved and not used, in GiB times hours.
+    wasted_gib_h: f64,
+}
+
+impl AccuracyJson {
+    pub(super) fn of(accuracy: &Accuracy) -> Self {
+        Self {
+            attempts: accuracy.attempts,
+            out_of_memory: accuracy.out_of_memory,
+            out_of_memory_rate: accuracy.out_of_memory_rate(),
+            compared: accuracy.compared,
+            error_median: accuracy.error_median.map(Ratio::as_f64),
+            error_p90: accuracy.error_p90.map(Ratio::as_f64),
+            wasted_gib_h: accuracy.wasted_gib_h(),
+        }
+    }
+}

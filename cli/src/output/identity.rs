@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use fleetune_shared::{Limits, LimitsView, Role};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::{Colour, Show, Style, limits, sanitize_line};
+use super::{Colour, Section, Show, Style, limits, sanitize_line, to_json};
 
 /// Result of `fleetune whoami`.
 pub(crate) struct Identity {
@@ -38,14 +40,14 @@ impl CredentialSource {
         }
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> CredentialJson {
         let (source, path) = match self {
             Self::None => ("none", None),
             Self::Environment => ("environment", None),
             Self::Login(path) => ("login", Some(path)),
             Self::Coordinator(path) => ("coordinator", Some(path)),
         };
-        json!({"source": source, "path": path.map(|path| path.to_string_lossy())})
+        CredentialJson { source, path: path.map(|path| path.display().to_string()) }
     }
 }
 
@@ -86,14 +88,14 @@ impl Show for Identity {
     }
 
     fn json(&self) -> Value {
-        let (own, gpus) = self.own();
-        json!({
-            "user": self.user,
-            "role": self.role,
-            "coordinator": self.coordinator,
-            "credential": self.credential.json(),
-            "limits": limits::json(own),
-            "gpus_in_use": gpus,
+        let (own, gpus_in_use) = self.own();
+        to_json(&IdentityJson {
+            user: &self.user,
+            role: self.role,
+            coordinator: &self.coordinator,
+            credential: self.credential.json(),
+            limits: limits::json(own),
+            gpus_in_use,
         })
     }
 
@@ -102,13 +104,26 @@ impl Show for Identity {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Logins and tokens
+pub(crate) const IDENTITY: Section = Section::of::<IdentityJson<'_>>("## Logins and tokens");
 
-`whoami` prints one object, and `login` its first three keys.
+/// `whoami` prints one object, and `login` its first three keys.
+#[derive(Serialize, JsonSchema)]
+struct IdentityJson<'a> {
+    /// `user`, `role`, `coordinator`: Who you are, and where.
+    user: &'a str,
+    #[schemars(with = "Value")]
+    role: Role,
+    coordinator: &'a str,
+    credential: CredentialJson,
+    /// `limits`, `gpus_in_use`: [Your limits](#limits-and-usage), and the GPUs that you have now.
+    limits: Value,
+    gpus_in_use: u32,
+}
 
-- `user`, `role`, `coordinator`: Who you are, and where.
-- `limits`, `gpus_in_use`: [Your limits](#limits-and-usage), and the GPUs that you have now.
-- `credential.source`, `credential.path`: Where your token comes from (`none`, `environment`,
-    `login` or `coordinator`), and its file.";
+#[derive(Serialize, JsonSchema)]
+struct CredentialJson {
+    /// `source`, `path`: Where your token comes from (`none`, `environment`, `login` or
+    /// `coordinator`), and its file.
+    source: &'static str,
+    path: Option<String>,
+}

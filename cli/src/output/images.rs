@@ -2,23 +2,45 @@
 
 use fleetune_data::sets::images::{ImageCounts, ImageMeasures};
 use fleetune_shared::vision::Size;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::text::quantity;
+use super::{Section, to_json};
 
 /// Tokens above which an image takes far more time and memory than a usual question and its answer.
 pub(crate) const LARGE_IMAGE_TOKENS: usize = 512;
 
-pub(super) const JSON_KEYS: &str = "\
-### Images of a dataset
+pub(crate) const IMAGES: Section = Section::of::<ImagesJson>("### Images of a dataset");
 
-With images, `data check` and `init` also print `images`.
+/// With images, `data check` and `init` also print `images`.
+#[derive(Serialize, JsonSchema)]
+struct ImagesJson {
+    /// `rows`, `images`, `tokens`: The rows that have images, the images, and their tokens without
+    /// marks.
+    rows: u64,
+    images: u64,
+    tokens: u64,
+    /// The first image with the fewest tokens.
+    least: ImageJson,
+    /// The first image with the most tokens, with the same keys.
+    #[schemars(with = "Value")]
+    most: ImageJson,
+    /// The recipe key that makes images smaller, or null.
+    size_key: Option<&'static str>,
+}
 
-- `rows`, `images`, `tokens`: The rows that have images, the images, and their tokens without marks.
-- `least`, `most`: The first image with the fewest tokens, and the first with the most.
-- `least.tokens`, `least.original`, `least.resized`: Its tokens, and its `width` and `height` before
-    and after resizing. `most` has the same keys.
-- `size_key`: The recipe key that makes images smaller, or null.";
+#[derive(Serialize, JsonSchema)]
+struct ImageJson {
+    /// `tokens`, `original`, `resized`: Its tokens, and its `width` and `height` before and after
+    /// resizing.
+    tokens: usize,
+    #[schemars(with = "Value")]
+    original: Size,
+    #[schemars(with = "Value")]
+    resized: Size,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ImageSummary(pub(crate) ImageCounts);
@@ -60,16 +82,13 @@ impl ImageSummary {
 
     pub(crate) fn json(&self) -> Value {
         let ImageCounts { rows, images, tokens, least, most, size_key, .. } = self.0;
-        let [least, most] = [least, most]
-            .map(|it| json!({"tokens": it.tokens, "original": it.original, "resized": it.resized}));
-        json!({
-            "rows": rows,
-            "images": images,
-            "tokens": tokens,
-            "least": least,
-            "most": most,
-            "size_key": size_key,
-        })
+        let [least, most] =
+            [least, most].map(|ImageMeasures { tokens, original, resized, .. }| ImageJson {
+                tokens,
+                original,
+                resized,
+            });
+        to_json(&ImagesJson { rows, images, tokens, least, most, size_key })
     }
 }
 

@@ -15,8 +15,8 @@ use super::measure::MeasureColumns;
 use super::phase::phase_field;
 use super::table::Field;
 use super::{
-    Colour, Show, Style, Table, Wording, placement, sanitize, sanitize_line, shortened, since,
-    text, time,
+    Colour, Show, Style, Table, Wording, job_line, placement, sanitize, sanitize_line, shortened,
+    since, text, time,
 };
 
 /// List of jobs.
@@ -259,11 +259,6 @@ fn remark(job: &JobSummary, now_ms: u64) -> String {
     Vec::from_iter(parts).join("; ")
 }
 
-/// Converts a job to JSON as in lists.
-pub(crate) fn json(job: &JobSummary) -> Value {
-    time::with_times(serde_json::to_value(job).unwrap_or_default())
-}
-
 impl Show for JobList<'_> {
     fn table(&self, style: Style) -> String {
         let measures = MeasureColumns::of(self.jobs);
@@ -305,77 +300,13 @@ impl Show for JobList<'_> {
     }
 
     fn json(&self) -> Value {
-        self.jobs.iter().map(json).collect()
+        self.jobs.iter().map(job_line).collect()
     }
 
     fn quiet(&self) -> String {
         self.jobs.iter().map(|job| job.id.to_string()).collect::<Vec<_>>().join("\n")
     }
 }
-
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Jobs
-
-`job list` prints a list of objects with these keys.
-For [another user's job](../operate/security.md#what-others-see), `private` is true, losses are
-`null`, `rewards` is absent, `sweep_keys`, `tags` and `note` are empty, and messages are replaced.
-
-- `id`, `name`, `user`, `priority`: The job's number, name, owner and priority. A server's `user`
-    is empty.
-- `kind`: `train`, `generate`, `merge`, `eval` or `serve`.
-- `job_kind`: The same, but `loop` for a loop, whose `kind` is `train`, and `unknown` for a kind
-    of a later version.
-- `phase`: `queued`, `assigned`, `running`, `succeeded`, `failed` or `cancelled`. A trial of a
-    sweep can also be `paused` or `pruned`, and a loop `paused`.
-- `ending`: How it has ended, or `null` until then. Its `kind` is `complete`, `stopped`, `pruned`,
-    `failed` or `cancelled`. A stop also has a `cause`: `user`, `time_limit`, `failed_script`, `lost_gateway`, or
-    `unknown` if an old recording does not say.
-- `status`: The word in tables: the phase, or `stopping`, `stopped` or `aborted`.
-- `stopping`: `true` if the job was asked to stop and has not ended yet; absent otherwise.
-- `stopped`: Whether the job was asked to end before its last step.
-- `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
-- `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the
-    scores show that nothing was generated.
-- `unused_max_new_tokens`: The same limit, once the scores show that nothing was generated.
-- `quantization`: For an evaluation that quantises its base as the training did: `nf4`, `fp4`,
-    either with `-dq` for quantised scales, or `int8`.
-- `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
-    training and for an evaluation or generation that has succeeded.
-- `score_mark`: If the scores of its result have [spoiled rows](evaluation.md#spoiled-rows), a clause
-    that counts them.
-- `private`: Whether you may not read the job.
-- `agent`, `attempt`: Where it runs or ran, and how often it was tried.
-- `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its
-    note or `\"\"`.
-- `readers`: The users with whom the job is shared; absent if there are none, or if the job is
-    private.
-- `sweep`, `sweep_keys`: The sweep that it belongs to, and the values that it got, as texts.
-    `sweep_keys` also has the keys of `--set`, with their values as written.
-- `model_name`, `data_names`: The model and the data, as the recipe names them.
-- `device`, `gpu_ms`: `cuda`, or `cpu` if a CPU stands in for the GPU, and the duration of its
-    attempts in milliseconds.
-- `submitted`, `started`, `ended`, `seconds`: Its times, and the time from start to end. A job
-    starts when it has loaded its model. A start or an end during an outage has the time at which
-    the coordinator learned of it; `gpu_ms` is then the measure of its work.
-- `expected_start`, `expected_end_ms`: When a queued job is expected to start, and a running job
-    to end.
-- `steps`, `steps_total`, `checkpoint_step`, `loss`, `tokens_per_second`: Its progress, also after
-    it was cancelled or has failed. The steps of a `generate` job count prompts.
-- `eval_loss`, `eval_loss_best`: The last and the lowest loss on the validation set. For a job
-    with a result, `eval_loss` is that of the kept weights.
-- `chosen_by`: The `metric` and `value` of `metric_for_best_model` for the kept weights, unless
-    that is the loss or the reward. A running job has the value of its last evaluation.
-- `results`: Scores by name, if there are any: those of an `eval` job, or those of a training's
-    result on its tasks, such as `eval_exact_match`.
-- `rewards`: [The progress of reinforcement learning](#rewards), only for a job that learns from
-    rewards.
-- `waiting`: Why a queued job waits. In `job show`, it also says what a running attempt waits for.
-- `failure.kind`, `failure.message`, `failure.attempt`: The last failure. Its kind is `input`,
-    `out_of_memory`, `diverged`, `machine`, `hung`, or `null` if the attempt was lost.
-- `end_reason`: Why the coordinator has ended a server; absent otherwise.
-- `vram_bytes_needed`, `vram_bytes_peak`: The estimated memory and the measured peak.
-- `artifact`, `lineage`: [The files of the result, and what it was made from](#files-and-lineage).";
 
 #[cfg(test)]
 mod tests {

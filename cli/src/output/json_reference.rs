@@ -26,14 +26,14 @@
 //! - Each paragraph of a field's comment is an item. It describes the field, unless it begins with
 //!   keys and a colon, as for `job` above. That is how several keys share an item. Such paragraphs
 //!   may also end the comment of a struct or an enum. The first description of a key counts.
-//! - A field that no item names is entered, like `files`: the fields of its struct become the items
-//!   `files.name` and so on. Lists and options are transparent, and a map adds `.NAME`.
-//! - A field that an item names is entered only if an item also names a key inside it. To refer to
-//!   another section, give the field a comment with a link.
+//! - The keys inside a field become items too, as `files.name`. Lists and options are transparent,
+//!   and a map adds `.NAME`. They are left out if the field's item links to a section of the page,
+//!   or if it has an item and they have no comments.
 //! - A type without a schema takes `#[schemars(with = "Value")]`. Items may name keys inside it,
 //!   such as `summary.steps`, but only a test with a sample can check them.
 //! - `#[serde(flatten)]` adds the items of a struct, and ignores the comments on the field and on
-//!   that struct. Add `#[schemars(skip)]` if another section describes these keys.
+//!   that struct. Add `#[schemars(skip)]` if another section describes these keys. A later field of
+//!   the same name replaces a flattened one, in the JSON and in the manual.
 //! - An enum has the keys of all its variants, so an untagged one suits a section with several
 //!   results. Describe a tag in the enum's comment. List the values of a word in the field's comment.
 //! - A section without keys is a [`Section::text`].
@@ -55,6 +55,8 @@ pub(crate) fn to_json(result: &impl Serialize) -> Value {
 pub(crate) struct Section {
     start: &'static str,
     schema: Option<fn() -> Schema>,
+    /// Schema whose keys another section describes.
+    known: Option<fn() -> Schema>,
 }
 
 fn schema_of<T: JsonSchema>() -> Schema {
@@ -65,18 +67,28 @@ impl Section {
     /// Returns the section that describes `T`. The heading includes its `##` or `###`.
     pub(crate) const fn of<T: JsonSchema>(heading: &'static str) -> Self {
         let schema: fn() -> Schema = schema_of::<T>;
-        Self { start: heading, schema: Some(schema) }
+        Self { start: heading, schema: Some(schema), known: None }
+    }
+
+    /// Leaves out the keys that `T` also has.
+    pub(crate) const fn without<T: JsonSchema>(self) -> Self {
+        Self { known: Self::of::<T>("").schema, ..self }
     }
 
     /// Returns a section of prose. `markdown` begins with its heading.
     pub(crate) const fn text(markdown: &'static str) -> Self {
-        Self { start: markdown, schema: None }
+        Self { start: markdown, schema: None, known: None }
     }
 
     /// Returns the section's Markdown, or else the keys that are undescribed or unknown.
     pub(crate) fn markdown(&self) -> Result<String, String> {
         let Some(schema) = self.schema else { return Ok(self.start.to_owned()) };
-        let root = schema().to_value();
+        let mut root = schema().to_value();
+        if let Some(known) = self.known.map(|schema| schema().to_value())
+            && let Some(fields) = root["properties"].as_object_mut()
+        {
+            fields.retain(|name, _| known["properties"].get(name).is_none());
+        }
         let mut list = List { root: &root, items: Vec::new(), faults: Vec::new() };
         list.describe(&root, "", None);
         list.enter(&root, "");
@@ -154,6 +166,15 @@ impl<'a> List<'a> {
         [schema].into_iter().chain(inner.flat_map(|it| self.parts(it))).collect()
     }
 
+    /// Returns whether a key inside a field has a comment.
+    fn has_comments(&self, field: &'a Value) -> bool {
+        self.parts(field).into_iter().any(|part| {
+            let mut fields = part["properties"].as_object().into_iter().flatten();
+            fields.any(|(_, it)| it["description"].is_string())
+                || part.get("additionalProperties").is_some_and(|it| self.has_comments(it))
+        })
+    }
+
     /// Adds the items of the object at `path`.
     fn enter(&mut self, schema: &'a Value, path: &str) {
         let parts = self.parts(schema);
@@ -173,7 +194,10 @@ impl<'a> List<'a> {
             self.describe(field, path, Some(name));
             let (key, inside) = (format!("{path}{name}"), format!("{path}{name}."));
             let is_named_inside = |list: &Self| list.keys().any(|it| it.starts_with(&inside));
-            if is_named_inside(self) || !self.has(&key) {
+            let item = self.items.iter().find(|item| item.keys.contains(&key));
+            let is_complete =
+                item.is_some_and(|it| it.text.contains("](#") || !self.has_comments(field));
+            if is_named_inside(self) || !is_complete {
                 self.enter(field, &inside);
             }
             if !is_named_inside(self) && !self.has(&key) {
@@ -186,5 +210,58 @@ impl<'a> List<'a> {
             let faults = Vec::from_iter(unknown.map(|name| format!("`{path}{name}` is no key")));
             self.faults.extend(faults);
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(dead_code, reason = "only the schemas are read")]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// `pull` prints one object.
+    #[derive(JsonSchema)]
+    struct Pulled {
+        /// `job`, `step`: The job
+        /// and its step.
+        job: u64,
+        step: Option<u64>,
+        files: BTreeMap<String, File>,
+        /// The first files.
+        first: Option<Vec<File>>,
+        /// [The last file](#files).
+        last: File,
+    }
+
+    /// Comment that is no item.
+    #[derive(JsonSchema)]
+    struct File {
+        /// Its size.
+        bytes: u64,
+    }
+
+    #[derive(JsonSchema)]
+    struct Faulty {
+        /// `job`, `gone`: The job.
+        job: u64,
+        step: u64,
+    }
+
+    #[test]
+    fn comments_become_the_introduction_and_the_items() {
+        let expected = "## Pulls\n\n`pull` prints one object.\n\n\
+            - `job`, `step`: The job\n    and its step.\n\
+            - `files.NAME.bytes`: Its size.\n\
+            - `first`: The first files.\n\
+            - `first.bytes`: Its size.\n\
+            - `last`: [The last file](#files).";
+        assert_eq!(Section::of::<Pulled>("## Pulls").markdown().unwrap(), expected);
+    }
+
+    #[test]
+    fn an_undescribed_or_unknown_key_is_an_error() {
+        let error = Section::of::<Faulty>("## A").markdown().unwrap_err();
+        assert_eq!(error, "## A: `step` has no description, `gone` is no key");
     }
 }

@@ -1,9 +1,11 @@
 //! Limits of users.
 
 use fleetune_shared::{JobId, JobLimit, Limits, LimitsView, UserLimits, format_duration};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{Colour, Field, Show, Style, Table, sanitize_line};
+use super::{Colour, Field, Section, Show, Style, Table, sanitize_line, to_json};
 
 /// Default limits, and those in force for each user with own limits or with GPUs.
 pub(crate) struct LimitList<'a>(pub(crate) &'a LimitsView);
@@ -87,17 +89,16 @@ impl Show for LimitList<'_> {
     }
 
     fn json(&self) -> Value {
-        let user = |row: &UserLimits| {
+        let users = self.0.users.iter().map(|row| {
             let own = KEYS.into_iter().zip(values(row.own)).filter(|(_, value)| !value.is_null());
-            json!({
-                "user": row.user,
-                "limits": json(row.own.in_force(self.0.default)),
-                "own": own.map(|(key, _)| key).collect::<Vec<_>>(),
-                "gpus_in_use": row.gpus_in_use,
-            })
-        };
-        let users: Vec<_> = self.0.users.iter().map(user).collect();
-        json!({"default": json(self.default_limits()), "users": users})
+            UserJson {
+                user: &row.user,
+                limits: json(row.own.in_force(self.0.default)),
+                own: own.map(|(key, _)| key).collect(),
+                gpus_in_use: row.gpus_in_use,
+            }
+        });
+        to_json(&LimitsJson { default: json(self.default_limits()), users: users.collect() })
     }
 
     fn quiet(&self) -> String {
@@ -106,14 +107,24 @@ impl Show for LimitList<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Limits and usage
+pub(crate) const LIMITS: Section = Section::of::<LimitsJson<'_>>("## Limits and usage");
 
-`limits` prints one object.
+/// `limits` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct LimitsJson<'a> {
+    /// `default.max_priority`, `default.max_gpus`, `default.max_hours`: The default limits, with
+    /// `null` for no limit.
+    default: Value,
+    users: Vec<UserJson<'a>>,
+}
 
-- `default.max_priority`, `default.max_gpus`, `default.max_hours`: The default limits, with `null`
-    for no limit.
-- `users.user`, `users.limits`: Each user, and the limits in force with the same three keys.
-- `users.own`: The keys that override the default.
-- `users.gpus_in_use`: The GPUs that the user has now.";
+#[derive(Serialize, JsonSchema)]
+struct UserJson<'a> {
+    /// `user`, `limits`: Each user, and the limits in force with the same three keys.
+    user: &'a str,
+    limits: Value,
+    /// The keys that override the default.
+    own: Vec<&'static str>,
+    /// The GPUs that the user has now.
+    gpus_in_use: u32,
+}

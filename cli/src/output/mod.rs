@@ -24,8 +24,8 @@ mod images;
 mod job;
 mod job_ending;
 mod jobs;
-mod json_keys;
 mod json_reference;
+pub(crate) mod json_sections;
 mod labels;
 mod limits;
 mod live;
@@ -96,13 +96,11 @@ pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{
-    JobCard, JobHistory, add_details, first_answer, first_samples, local_run_card, shown_recipe,
+    JobCard, JobHistory, add_details, first_answer, first_samples, job_line, local_run_card,
+    shown_recipe,
 };
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
-pub(crate) use jobs::{
-    JobList, job_labels, json as job_line, keys as sweep_keys, labelled_name, score_mark, scores,
-};
-pub(crate) use json_keys::JSON_SECTIONS;
+pub(crate) use jobs::{JobList, job_labels, keys as sweep_keys, labelled_name, score_mark, scores};
 pub(crate) use json_reference::{Section, to_json};
 pub(crate) use labels::{Labels, cut_apart, short_key};
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
@@ -110,7 +108,7 @@ pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
     Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve, sweep_curve,
 };
-pub(crate) use models::{ModelList, ModelTables, disclosure, version_json};
+pub(crate) use models::{ModelList, ModelTables, RemovedVersions, disclosure, version_json};
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
 pub(crate) use progress::Progress;

@@ -1,15 +1,18 @@
 //! Registered models, their versions and aliases.
 
+use std::collections::BTreeMap;
+
 use fleetune_card::figures::figure;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::registry::{
-    AliasMove, ModelLine, ModelName, ModelView, TestScores, VersionLine,
-};
-use serde_json::{Value, json};
+use fleetune_shared::registry::{Alias, ModelLine, ModelName, ModelView, TestScores, VersionLine};
+use fleetune_shared::{ArtifactKind, JobId};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::jobs::short_name;
 use super::limits::user_label;
-use super::{Show, Style, Table, iso, local_time, sanitize_line};
+use super::{Section, Show, Style, Table, iso, local_time, sanitize_line, to_json};
 
 /// Returns the note on what a registration discloses. `access` is a text such as "can load this model".
 pub(crate) fn disclosure(access: &str) -> String {
@@ -57,14 +60,17 @@ impl Show for ModelList<'_> {
     }
 
     fn json(&self) -> Value {
-        let json = |it: &ModelLine| {
-            json!({
-                "name": it.name, "owner": it.owner, "latest": it.latest, "versions": it.versions,
-                "kind": it.kind, "base": it.base_name, "aliases": it.aliases,
-                "updated": iso(it.updated_ms),
-            })
-        };
-        self.0.iter().map(json).collect()
+        let rows = self.0.iter().map(|it| ModelLineJson {
+            name: it.name.as_str(),
+            owner: &it.owner,
+            latest: it.latest,
+            versions: it.versions,
+            kind: it.kind,
+            base: &it.base_name,
+            aliases: &it.aliases,
+            updated: iso(it.updated_ms),
+        });
+        to_json(&Vec::from_iter(rows))
     }
 
     fn quiet(&self) -> String {
@@ -75,11 +81,20 @@ impl Show for ModelList<'_> {
 impl ModelTables<'_> {
     pub(crate) fn to_json(&self) -> Value {
         let ModelView { name, owner, aliases, versions, history, .. } = self.0;
-        let moved = |it: &AliasMove| json!({"alias": it.alias, "from": it.from, "to": it.to, "user": it.user, "time": iso(it.at_ms)});
-        json!({
-            "name": name, "owner": owner, "aliases": aliases,
-            "versions": Value::from_iter(versions.iter().map(|it| version_json(name, it))),
-            "history": Value::from_iter(history.iter().map(moved)),
+        let moves = history.iter().map(|it| MoveJson {
+            alias: it.alias.as_str(),
+            from: it.from,
+            to: it.to,
+            user: &it.user,
+            time: iso(it.at_ms),
+        });
+        let versions = versions.iter().map(|it| version_json(name, it)).collect();
+        to_json(&ModelJson {
+            name: name.as_str(),
+            owner,
+            aliases,
+            versions,
+            history: moves.collect(),
         })
     }
 
@@ -180,68 +195,149 @@ impl Show for ModelTables<'_> {
 
 /// Returns the JSON of a version of the model `name`.
 pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
-    let test = |test: &TestScores| {
-        json!({
-            "job": test.evaluation, "data": test.rows_name, "rows": test.rows, "settings": test.settings,
-            "scores": test.values, "base": test.base_values, "main_score": test.main, "mark": test.mark,
-            "kept": !it.tests_not_kept.contains(&test.evaluation),
-        })
-    };
-    json!({
-        "name": name, "version": it.number, "reference": format!("model:{name}@{}", it.number),
-        "aliases": it.aliases, "author": it.author, "registered": iso(it.created_ms), "note": it.note,
-        "from": it.origin.name, "job": it.origin.job, "kind": it.kind, "base": it.base_name,
-        "bytes": it.bytes, "validation": it.validation, "main_score": it.main,
-        "warnings": it.warnings,
-        "tests": Value::from_iter(it.tests.iter().map(test)),
+    let tests = it.tests.iter().map(|test| TestJson {
+        job: test.evaluation,
+        data: &test.rows_name,
+        rows: test.rows,
+        settings: &test.settings,
+        scores: &test.values,
+        base: &test.base_values,
+        main_score: test.main.as_ref(),
+        mark: test.mark.as_deref(),
+        kept: !it.tests_not_kept.contains(&test.evaluation),
+    });
+    to_json(&VersionJson {
+        name: name.as_str(),
+        version: it.number,
+        reference: format!("model:{name}@{}", it.number),
+        aliases: it.aliases.iter().map(Alias::as_str).collect(),
+        author: &it.author,
+        registered: iso(it.created_ms),
+        note: &it.note,
+        from: &it.origin.name,
+        job: it.origin.job,
+        kind: it.kind,
+        base: &it.base_name,
+        bytes: it.bytes.0,
+        validation: &it.validation,
+        main_score: it.main.as_ref(),
+        warnings: &it.warnings,
+        tests: tests.collect(),
     })
 }
 
-/// Sections of [the JSON reference](super::json_keys).
-pub(super) const LIST_KEYS: &str = "\
-## Registered models
+pub(crate) const MODELS: Section = Section::of::<ModelLineJson<'_>>("## Registered models");
+pub(crate) const MODEL: Section = Section::of::<ModelJson<'_>>("### One model");
+pub(crate) const VERSION: Section = Section::of::<VersionJson<'_>>("### A version");
+pub(crate) const REMOVED_VERSIONS: Section =
+    Section::of::<RemovedVersions<'_>>("### Removed versions");
 
-`model list` prints a list of these objects.
+/// `model list` prints a list of these objects.
+#[derive(Serialize, JsonSchema)]
+struct ModelLineJson<'a> {
+    /// `name`, `owner`: The model, and the user who may change it.
+    name: &'a str,
+    owner: &'a str,
+    /// `latest`, `versions`: Number of the newest version, and how many versions there are.
+    latest: u64,
+    versions: u64,
+    /// `kind`, `base`: Whether the newest version is an `adapter` or a `model`, and what it was
+    /// trained from.
+    #[schemars(with = "Value")]
+    kind: ArtifactKind,
+    base: &'a str,
+    /// `aliases.NAME`: Number of the version of each alias.
+    #[schemars(with = "Value")]
+    aliases: &'a BTreeMap<Alias, u64>,
+    /// Time of the last registration or change of an alias.
+    updated: String,
+}
 
-- `name`, `owner`: The model, and the user who may change it.
-- `latest`, `versions`: Number of the newest version, and how many versions there are.
-- `kind`, `base`: Whether the newest version is an `adapter` or a `model`, and what it was trained from.
-- `aliases.NAME`: Number of the version of each alias.
-- `updated`: Time of the last registration or change of an alias.";
+/// `model show` and `model alias` print this object.
+#[derive(Serialize, JsonSchema)]
+struct ModelJson<'a> {
+    /// `name`, `owner`: The model, and the user who may change it.
+    name: &'a str,
+    owner: &'a str,
+    /// `aliases.NAME`: Number of the version of each alias.
+    #[schemars(with = "Value")]
+    aliases: &'a BTreeMap<Alias, u64>,
+    /// Its [versions](#a-version), newest first.
+    versions: Vec<Value>,
+    history: Vec<MoveJson<'a>>,
+}
 
-pub(super) const MODEL_KEYS: &str = "\
-### One model
+#[derive(Serialize, JsonSchema)]
+struct MoveJson<'a> {
+    /// `alias`, `user`, `time`: Each change of an alias, newest first.
+    alias: &'a str,
+    /// `from`, `to`: Its version before and after; `null` if the alias was new or was removed.
+    from: Option<u64>,
+    to: Option<u64>,
+    user: &'a str,
+    time: String,
+}
 
-`model show` and `model alias` print this object.
+/// `model register` prints this object.
+#[derive(Serialize, JsonSchema)]
+struct VersionJson<'a> {
+    /// `name`, `version`, `reference`: The model, the number, and both as `model:NAME@2`.
+    name: &'a str,
+    version: u64,
+    reference: String,
+    /// Aliases that stand for the version now.
+    aliases: Vec<&'a str>,
+    /// `author`, `registered`, `note`: Who registered the version, when, and with which note.
+    author: &'a str,
+    registered: String,
+    note: &'a str,
+    /// `from`, `job`: Origin of the weights, and the job that made them, if any.
+    from: &'a str,
+    job: Option<JobId>,
+    /// `kind`, `base`, `bytes`: `adapter` or `model`, what it was trained from, and its size
+    /// without a base.
+    #[schemars(with = "Value")]
+    kind: ArtifactKind,
+    base: &'a str,
+    bytes: u64,
+    /// `validation`, `main_score`: Validation scores by name, and the name of the one that chose
+    /// the weights.
+    validation: &'a BTreeMap<String, f64>,
+    #[schemars(with = "Value")]
+    main_score: Option<&'a MainScore>,
+    /// Faults that [the check of the result](evaluation.md#the-check-of-a-result) found in the
+    /// training.
+    warnings: &'a [String],
+    tests: Vec<TestJson<'a>>,
+}
 
-- `name`, `owner`: The model, and the user who may change it.
-- `aliases.NAME`: Number of the version of each alias.
-- `versions`: Its [versions](#a-version), newest first.
-- `history.alias`, `history.user`, `history.time`: Each change of an alias, newest first.
-- `history.from`, `history.to`: Its version before and after; `null` if the alias was new or was removed.";
+#[derive(Serialize, JsonSchema)]
+struct TestJson<'a> {
+    /// `job`, `data`, `rows`, `settings`: Each evaluation, its file, its number of rows, and its
+    /// options.
+    job: JobId,
+    data: &'a str,
+    rows: u64,
+    settings: &'a [String],
+    /// `scores`, `base`, `main_score`: Scores of the version and of its base by name, and the name
+    /// of the main one.
+    scores: &'a BTreeMap<String, f64>,
+    base: &'a BTreeMap<String, f64>,
+    #[schemars(with = "Value")]
+    main_score: Option<&'a MainScore>,
+    /// Clause about rows that a stop text or the token limit has spoiled, or `null`.
+    mark: Option<&'a str>,
+    /// Whether the version keeps these scores. Otherwise only the readers of that job see them.
+    kept: bool,
+}
 
-pub(super) const VERSION_KEYS: &str = "\
-### A version
-
-`model register` prints this object.
-
-- `name`, `version`, `reference`: The model, the number, and both as `model:NAME@2`.
-- `aliases`: Aliases that stand for the version now.
-- `author`, `registered`, `note`: Who registered the version, when, and with which note.
-- `from`, `job`: Origin of the weights, and the job that made them, if any.
-- `kind`, `base`, `bytes`: `adapter` or `model`, what it was trained from, and its size without a base.
-- `validation`, `main_score`: Validation scores by name, and the name of the one that chose the weights.
-- `warnings`: Faults that [the check of the result](evaluation.md#the-check-of-a-result) found in the training.
-- `tests.job`, `tests.data`, `tests.rows`, `tests.settings`: Each evaluation, its file, its number of rows, and its options.
-- `tests.scores`, `tests.base`, `tests.main_score`: Scores of the version and of its base by name, and the name of the main one.
-- `tests.mark`: Clause about rows that a stop text or the token limit has spoiled, or `null`.
-- `tests.kept`: Whether the version keeps these scores. Otherwise only the readers of that job see them.";
-
-pub(super) const REMOVAL_KEYS: &str = "\
-### Removed versions
-
-`model remove` prints this object.
-
-- `versions`: Their references.
-- `bytes_freed`: Size of the files that nothing else needs.
-- `dry_run`: Whether nothing was removed.";
+/// `model remove` prints this object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RemovedVersions<'a> {
+    /// Their references.
+    pub(crate) versions: &'a [String],
+    /// Size of the files that nothing else needs.
+    pub(crate) bytes_freed: u64,
+    /// Whether nothing was removed.
+    pub(crate) dry_run: bool,
+}

@@ -3,18 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{JobId, Removal, job_ranges};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::{Field, Show, Style, Table, numbered_jobs, sanitize_line, shortened};
+use super::{Field, Section, Show, Style, Table, numbered_jobs, sanitize_line, shortened, to_json};
 
 /// Owner of a job, and the signs that somebody values its result.
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct JobMarks {
     pub(crate) user: String,
     pub(crate) tags: Vec<String>,
     pub(crate) readers: Vec<String>,
     /// Sweep whose best trial, or a seed of whose best group, the job is.
     pub(crate) best_of: Option<String>,
+    #[serde(rename = "served")]
     pub(crate) is_served: bool,
 }
 
@@ -62,15 +65,8 @@ impl JobGroups {
         table.text("")
     }
 
-    fn json(&self) -> Value {
-        let group = |(marks, jobs): &(JobMarks, BTreeSet<JobId>)| {
-            let JobMarks { user, tags, readers, best_of, is_served } = marks;
-            json!({
-                "jobs": jobs, "user": user, "tags": tags, "readers": readers, "best_of": best_of,
-                "served": is_served,
-            })
-        };
-        self.0.iter().map(group).collect()
+    fn json(&self) -> Vec<GroupJson<'_>> {
+        self.0.iter().map(|(marks, jobs)| GroupJson { jobs, marks }).collect()
     }
 }
 
@@ -115,13 +111,13 @@ impl Show for Removed {
     }
 
     fn json(&self) -> Value {
-        let Removal { jobs, bytes_freed } = &self.removal;
-        let mut value = json!({"jobs": jobs, "bytes_freed": bytes_freed, "dry_run": self.dry_run});
-        value["kept"] = self.kept.json();
-        if let Some(groups) = &self.groups {
-            value["groups"] = groups.json();
-        }
-        value
+        to_json(&RemovedJson {
+            jobs: &self.removal.jobs,
+            bytes_freed: self.removal.bytes_freed.0,
+            dry_run: self.dry_run,
+            kept: self.kept.json(),
+            groups: self.groups.as_ref().map(JobGroups::json),
+        })
     }
 
     fn quiet(&self) -> String {
@@ -129,22 +125,38 @@ impl Show for Removed {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### Removals
+pub(crate) const REMOVALS: Section = Section::of::<RemovedJson<'_>>("### Removals");
 
-The commands that remove jobs or their files print one object.
+/// The commands that remove jobs or their files print one object.
+#[derive(Serialize, JsonSchema)]
+struct RemovedJson<'a> {
+    /// `jobs`, `bytes_freed`: The jobs, and the disk space that this frees.
+    jobs: &'a BTreeSet<JobId>,
+    bytes_freed: u64,
+    /// True if nothing was really removed.
+    dry_run: bool,
+    /// The selected jobs that [stay without `--yes`](job-rules.md#removals), as in `groups`.
+    #[schemars(with = "Value")]
+    kept: Vec<GroupJson<'a>>,
+    /// Only in a dry run, the jobs in groups. Each has its `jobs`, their owner as `user`, their
+    /// `tags` and `readers`, whether they are being `served`, and as `best_of` the sweep whose best
+    /// trial they are, or `null`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    groups: Option<Vec<GroupJson<'a>>>,
+}
 
-- `jobs`, `bytes_freed`: The jobs, and the disk space that this frees.
-- `dry_run`: True if nothing was really removed.
-- `groups`: Only in a dry run, the jobs in groups. Each has its `jobs`, their owner as `user`, their
-    `tags` and `readers`, whether they are being `served`, and as `best_of` the sweep whose best
-    trial they are, or `null`.
-- `kept`: The selected jobs that [stay without `--yes`](job-rules.md#removals), in such groups.";
+#[derive(Serialize)]
+struct GroupJson<'a> {
+    jobs: &'a BTreeSet<JobId>,
+    #[serde(flatten)]
+    marks: &'a JobMarks,
+}
 
 #[cfg(test)]
 mod tests {
     use fleetune_shared::ByteSize;
+    use serde_json::json;
 
     use super::*;
 

@@ -5,10 +5,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, ArtifactFile, ByteSize};
-use serde_json::{Value, json};
+use fleetune_shared::{Artifact, ArtifactFile, ByteSize, JobId};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::{Field, Show, Style, Table, iso, local_time, sanitize_line, shortened};
+use super::{
+    Field, Section, Show, Style, Table, iso, local_time, sanitize_line, shortened, to_json,
+};
 
 type Kinds = BTreeMap<StoredKind, ByteSize>;
 
@@ -56,13 +60,13 @@ impl Show for StoredTable {
     }
 
     fn json(&self) -> Value {
-        let users: Vec<Value> = self
-            .users()
-            .into_iter()
-            .map(|(user, kinds)| json!({"user": user, "bytes": total(kinds), "kinds": kinds}))
-            .collect();
+        let users = self.users().into_iter().map(|(user, kinds)| UserJson {
+            user,
+            bytes: total(kinds).0,
+            kinds,
+        });
         let kinds = self.0.kinds();
-        json!({"bytes": total(&kinds), "kinds": kinds, "users": users})
+        to_json(&StoredJson { bytes: total(&kinds).0, kinds, users: users.collect() })
     }
 
     fn quiet(&self) -> String {
@@ -117,16 +121,14 @@ impl Show for PrunedList {
     }
 
     fn json(&self) -> Value {
-        let one = |(job, checkpoint): (&JobView, &Artifact)| {
-            json!({
-                "job": job.id,
-                "name": job.name,
-                "step": checkpoint.step,
-                "bytes": checkpoint.bytes(),
-                "ended": job.ended_ms.map(iso),
-            })
-        };
-        self.stored().map(one).collect()
+        let rows = self.stored().map(|(job, checkpoint)| PrunedJson {
+            job: job.id,
+            name: &job.name,
+            step: checkpoint.step,
+            bytes: checkpoint.bytes().0,
+            ended: job.ended_ms.map(iso),
+        });
+        to_json(&Vec::from_iter(rows))
     }
 
     fn quiet(&self) -> String {
@@ -134,28 +136,47 @@ impl Show for PrunedList {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const BYTES_KEYS: &str = "\
-### Stored bytes
+pub(crate) const STORED_BYTES: Section = Section::of::<StoredJson<'_>>("### Stored bytes");
+pub(crate) const PRUNED: Section =
+    Section::of::<PrunedJson<'_>>("### Checkpoints of pruned trials");
 
-`coordinator du --by-user` prints one object.
+/// `coordinator du --by-user` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct StoredJson<'a> {
+    /// The size of all files.
+    bytes: u64,
+    /// The bytes of those among `results`, `models`, `data`, `uploads`, `checkpoints`, `pruned` and
+    /// `logs` that have files.
+    #[schemars(with = "Value")]
+    kinds: Kinds,
+    users: Vec<UserJson<'a>>,
+}
 
-- `bytes`: The size of all files.
-- `kinds`: The bytes of those among `results`, `models`, `data`, `uploads`, `checkpoints`, `pruned`
-    and `logs` that have files.
-- `users.user`, `users.bytes`, `users.kinds`: The same for each user, the largest first.";
+#[derive(Serialize, JsonSchema)]
+struct UserJson<'a> {
+    /// `user`, `bytes`, `kinds`: The same for each user, the largest first.
+    user: &'a str,
+    bytes: u64,
+    #[schemars(with = "Value")]
+    kinds: &'a Kinds,
+}
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const PRUNED_KEYS: &str = "\
-### Checkpoints of pruned trials
-
-`adapters list --pruned` prints a list.
-
-- `job`, `name`, `ended`: The trial's job, and the time at which it was pruned.
-- `step`, `bytes`: The step and the size of its checkpoint, with the files that it shares.";
+/// `adapters list --pruned` prints a list.
+#[derive(Serialize, JsonSchema)]
+struct PrunedJson<'a> {
+    /// `job`, `name`, `ended`: The trial's job, and the time at which it was pruned.
+    job: JobId,
+    name: &'a str,
+    /// `step`, `bytes`: The step and the size of its checkpoint, with the files that it shares.
+    step: u64,
+    bytes: u64,
+    ended: Option<String>,
+}
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -11,15 +11,17 @@ use fleetune_shared::sweep_control::TrialGap;
 use fleetune_shared::sweep_view::{SweepSummary, TrialCounts};
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::phase::{ending_colour, phase_field};
 use super::table::{Field, Rendered};
 use super::text::wrapped_around_commands;
 use super::time::{end_line, expected_end, now_ms};
 use super::{
-    Colour, Show, Style, Table, Verbosity, jobs, placement, quantity, sanitize_line, seconds,
-    typed_value,
+    Colour, Section, Show, Style, Table, Verbosity, job_line, jobs, placement, quantity,
+    sanitize_line, seconds, to_json, typed_value,
 };
 
 /// Most trials of an ended sweep that a terminal lists without `--verbose`.
@@ -415,20 +417,20 @@ impl Show for SweepTable {
     }
 
     fn json(&self) -> Value {
-        let mut value = json!(self.sweep);
-        value["best"] = json!(self.sweep.best().and_then(|best| best.job));
-        if self.sweep.mean_over_seeds.is_some() {
-            value["seed_groups"] = self.sweep.seed_groups_json();
-        }
-        for (json, trial) in
-            value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
-        {
+        let sweep = &self.sweep;
+        let trials = sweep.trials.iter().map(|trial| {
             let typed =
                 trial.values.iter().map(|(key, text)| (key, typed_value(text, &Value::Null)));
-            json["typed_values"] = json!(typed.collect::<BTreeMap<_, _>>());
-        }
-        value["jobs"] = self.jobs.values().map(jobs::json).collect();
-        value
+            TrialJson { trial, typed_values: typed.collect() }
+        });
+        to_json(&SweepJson {
+            sweep,
+            status: sweep.status().word,
+            trials: trials.collect(),
+            best: sweep.best().and_then(|best| best.job),
+            seed_groups: sweep.mean_over_seeds.map(|_| sweep.seed_groups_json()),
+            jobs: self.jobs.values().map(job_line).collect(),
+        })
     }
 
     fn quiet(&self) -> String {
@@ -501,7 +503,7 @@ impl Show for SweepList<'_> {
     }
 
     fn json(&self) -> Value {
-        json!(self.0)
+        to_json(&self.0)
     }
 
     fn quiet(&self) -> String {
@@ -509,68 +511,38 @@ impl Show for SweepList<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Sweeps and pipelines
+pub(crate) const SWEEPS: Section = Section::of::<SweepJson<'_>>("## Sweeps and pipelines");
 
-`sweep show` prints one sweep.
-A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
+/// `sweep show` prints one sweep. A list of sweeps has no `best`, `typed_values`, `jobs` or
+/// `seed_groups`.
+#[derive(Serialize, JsonSchema)]
+struct SweepJson<'a> {
+    #[serde(flatten)]
+    sweep: &'a SweepView,
+    /// The word in tables: the phase, or `stopping`, `stopped` or `failed`.
+    status: String,
+    /// Trials, in the order in which they began.
+    trials: Vec<TrialJson<'a>>,
+    /// The job of the best complete trial, or the one with the first seed of the best group.
+    best: Option<JobId>,
+    /// `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group
+    /// first, and whether each seed has a value.
+    ///
+    /// `seed_groups.n`, `seed_groups.mean`, `seed_groups.std`, `seed_groups.eval_loss`: The
+    /// statistics of its values, and the mean loss that decides between equal means.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seed_groups: Option<Value>,
+    /// [The jobs](#jobs) of the trials.
+    jobs: Vec<Value>,
+}
 
-- `name`, `user`: The sweep and its owner.
-- `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
-- `ending`: How it has ended, as for [a job](#jobs). It is `stopped` if a stopped trial is ranked or
-    a limit has cost it trials, and `failed` if it lacks results for another reason. After
-    `sweep stop` it is `cancelled`.
-- `status`: The word in tables: the phase, or `stopping`, `stopped` or `failed`.
-- `submitted_ms`, `ended_ms`, `gpu_ms`: Its times, and the milliseconds for which its trials had a
-    GPU.
-- `strategy`, `metric`, `goal`, `trials_max`: How it searches.
-- `rungs`: The parts of a run after which trials are compared.
-- `rungs_by_loss`: The indices of the rungs that prune by the validation loss, only if there are any.
-- `trials.job`: The job of each trial, or `null` if it never began.
-- `trials.values`, `trials.typed_values`: Its values as texts, and with their types.
-- `trials.results.rung`, `trials.results.step`, `trials.results.value`: Its result at each rung.
-    The value is `null` if the run diverged.
-- `trials.results.eval_loss`: The loss that decides between equal values, only with a metric of
-    `eval_tasks`.
-- `trials.excluded`: Why the trial does not count.
-- `best`: The job of the best complete trial, or the one with the first seed of the best group.
-- `lost_trials`, `lost_message`: The number of results that it lacks because trials failed, and why.
-- `repeated_trials`: The jobs that retry or resume trials. Each has its `job`, the index of its
-    `trial`, and an `obstacle` unless it fills that trial.
-- `can_retry`: Whether `sweep retry` has trials to begin again. It is `null` for another user's
-    sweep.
-- `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
-- `tie_break`: Why the best is ahead of the next, only if their values are equal.
-- `edges.key`, `edges.side`: Only after the end, and if there are any: the keys whose best value lies
-    at the `low` or `high` edge of the search. That is an end of a list of three or more numbers, or
-    the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge,
-    but if no trial has improved the model, the lowest `learning_rate` is one.
-- `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
-- `best_warnings`: The warnings of the check of the best trial's result, only if there are any.
-- `incomparable`: A warning, only if trials were measured on different validation rows, a
-    stopped one is ranked, or rungs compare different amounts of training.
-- `stopping`: Only `true`, while a stopped sweep waits for its last jobs.
-- `stopped_trials.job`, `stopped_trials.seen`: Only if there are any: the trials that are ranked
-    although they were stopped, and the share of their steps that they have trained. Their last result
-    has the last rung.
-- `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the
-    sample standard deviation of the best group, whose mean is `best_value`.
-- `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group first, and
-    whether each seed has a value.
-- `seed_groups.n`, `seed_groups.mean`, `seed_groups.std`, `seed_groups.eval_loss`: The statistics of
-    its values, and the mean loss that decides between equal means.
-- `trial_counts.done`, `trial_counts.running`: The numbers of trials that are complete or have
-    diverged, and that have a GPU.
-- `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
-- `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
-    `lost_trials`. A trial that was cancelled, stopped without a value or replaced is in no count.
-- `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
-    `latest_ms` are the likely range.
-- `end_note`: Why a sweep that has not ended has no expected end.
-- `importance`: Pairs of a key and its share of the importance.
-- `idle_keys`: The parameters that have no effect.
-- `jobs`: [The jobs](#jobs) of the trials.";
+#[derive(Serialize, JsonSchema)]
+struct TrialJson<'a> {
+    #[serde(flatten)]
+    trial: &'a TrialView,
+    /// Its values with their types.
+    typed_values: BTreeMap<&'a String, Value>,
+}
 
 #[cfg(test)]
 mod tests {

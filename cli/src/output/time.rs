@@ -3,7 +3,6 @@
 use fleetune_shared::expected_end::ExpectedEnd;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use serde_json::{Map, Value};
 
 use super::text::sanitize_line;
 
@@ -92,21 +91,6 @@ pub(crate) fn end_line(
 /// Returns the time since `ms`.
 pub(crate) fn since(ms: u64, now_ms: u64) -> String {
     seconds(now_ms.saturating_sub(ms) as f64 / 1000.0)
-}
-
-/// Replaces times in milliseconds with ISO 8601, and adds the duration in seconds.
-pub(super) fn with_times(mut job: Value) -> Value {
-    let Value::Object(map) = &mut job else { return job };
-    let ms = |map: &Map<String, Value>, key: &str| map.get(key).and_then(Value::as_u64);
-    let span = ms(map, "started_ms").zip(ms(map, "ended_ms"));
-    for key in ["submitted", "started", "ended", "expected_start", "files_removed"] {
-        if let Some(ms) = map.shift_remove(&format!("{key}_ms")) {
-            map.insert(key.into(), ms.as_u64().map(iso).into());
-        }
-    }
-    let seconds = span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0);
-    map.insert("seconds".into(), seconds.into());
-    job
 }
 
 #[cfg(test)]

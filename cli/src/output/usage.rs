@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use clap::ValueEnum;
 use fleetune_shared::{Day, Device, UsageReport, UsageRow};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::limits::user_label;
-use super::{Show, Style, Table, iso, sanitize_line};
+use super::{Section, Show, Style, Table, iso, sanitize_line, to_json};
 
 /// Label of the time of servers among that of users.
 const SERVERS: &str = "(servers)";
@@ -141,24 +143,21 @@ impl Show for UsageTables<'_> {
     }
 
     fn json(&self) -> Value {
-        let [hours, on_cpu] = self.total().hours();
-        let mut value = json!({
-            "since": date(self.report.since),
-            "until": date(self.report.until),
-            "stored_since": self.report.stored_since.map(date),
-            "user": self.report.user,
-            "gpu_hours": hours,
-            "on_cpu_hours": on_cpu,
-        });
-        for group in self.groups() {
-            let row = |(name, sum): (Option<&str>, Sum)| {
-                let [hours, on_cpu] = sum.hours();
-                json!({group.as_str(): name, "gpu_hours": hours, "on_cpu_hours": on_cpu})
-            };
-            let rows = self.sums(|row| group.key(row)).into_iter().map(row);
-            value[format!("{}s", group.as_str())] = rows.collect();
-        }
-        value
+        let sums = |group: UsageGroup| {
+            let is_shown = self.groups().any(|it| it == group);
+            is_shown.then(|| self.sums(|row| group.key(row)).into_iter())
+        };
+        let user = |(user, sum)| UserJson { user, hours: HoursJson::of(sum) };
+        let machine = |(machine, sum)| MachineJson { machine, hours: HoursJson::of(sum) };
+        to_json(&UsageJson {
+            since: date(self.report.since),
+            until: date(self.report.until),
+            stored_since: self.report.stored_since.map(date),
+            user: self.report.user.as_deref(),
+            hours: HoursJson::of(self.total()),
+            users: sums(UsageGroup::User).map(|sums| sums.map(user).collect()),
+            machines: sums(UsageGroup::Machine).map(|sums| sums.map(machine).collect()),
+        })
     }
 
     fn quiet(&self) -> String {
@@ -168,17 +167,54 @@ impl Show for UsageTables<'_> {
     }
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-### Usage
+pub(crate) const USAGE: Section = Section::of::<UsageJson<'_>>("### Usage");
 
-`usage` prints one object.
+/// `usage` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct UsageJson<'a> {
+    /// `since`, `until`: The dates of the period.
+    since: String,
+    until: String,
+    /// The first stored date, if earlier days were dropped.
+    stored_since: Option<String>,
+    /// The user, if only one counts.
+    user: Option<&'a str>,
+    #[serde(flatten)]
+    hours: HoursJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    users: Option<Vec<UserJson<'a>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machines: Option<Vec<MachineJson<'a>>>,
+}
 
-- `since`, `until`: The dates of the period.
-- `stored_since`: The first stored date, if earlier days were dropped.
-- `user`: The user, if only one counts.
-- `gpu_hours`, `on_cpu_hours`: All hours, and the part of them in which a CPU stood in for the
-    GPU.
-- `users.user`, `users.gpu_hours`, `users.on_cpu_hours`: The same for each user. The `user` of
-    servers is `null`.
-- `machines.machine`, `machines.gpu_hours`, `machines.on_cpu_hours`: The same for each machine.";
+#[derive(Serialize, JsonSchema)]
+struct UserJson<'a> {
+    /// `user`, `gpu_hours`, `on_cpu_hours`: The same for each user. The `user` of servers is
+    /// `null`.
+    user: Option<&'a str>,
+    #[serde(flatten)]
+    hours: HoursJson,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MachineJson<'a> {
+    /// `machine`, `gpu_hours`, `on_cpu_hours`: The same for each machine.
+    machine: Option<&'a str>,
+    #[serde(flatten)]
+    hours: HoursJson,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HoursJson {
+    /// `gpu_hours`, `on_cpu_hours`: All hours, and the part of them in which a CPU stood in for the
+    /// GPU.
+    gpu_hours: f64,
+    on_cpu_hours: f64,
+}
+
+impl HoursJson {
+    fn of(sum: Sum) -> Self {
+        let [gpu_hours, on_cpu_hours] = sum.hours();
+        Self { gpu_hours, on_cpu_hours }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -15,9 +16,9 @@ pub const COMMONEST_ANSWER: &str = "commonest_answer";
 const COMMONEST_CHOICE: &str = "commonest_choice";
 
 /// Score of a trivial way to answer.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Baseline {
-    /// [`COPIED_QUESTION`], [`COMMONEST_ANSWER`] or `commonest_choice`.
+    /// `copied_question`, `commonest_answer` or `commonest_choice`.
     pub name: &'static str,
     /// Score of all rows.
     pub value: f64,

@@ -1,5 +1,6 @@
 //! Test of the difference between two models by any score.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::answers::{Answers, Row};
@@ -15,32 +16,33 @@ const CORRECTED_ON_ONE_SIDE: &str = "only one side is scored by the corrected ru
     0.8.0, so the values are not comparable; evaluate both again";
 
 /// Difference between the scores of two models.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Contrast {
     /// Name of the score.
     pub metric: String,
     /// Whether it follows from the verdicts of rows, and not from a scorer or reward.
     pub of_verdicts: bool,
-    /// Score of the first model.
+    /// The `value`, `rows`, `right`, `low` and `high` of the first model, as in
+    /// [`analysis.metrics`](#error-analysis).
     pub first: Estimate,
-    /// Score of the second model.
+    /// [The same](#error-analysis) for the second model.
     pub second: Estimate,
     /// First score less the second, on the paired rows if there are any.
     pub change: f64,
-    /// Present if both answered the same rows.
+    /// Rows that are scored for both; `null` unless both answered the same rows.
     pub paired: Option<PairedRows>,
-    /// `mcnemar`, `fisher` or `permutation`; `None` if no test applies.
+    /// `mcnemar`, `fisher` or `permutation`; `null` if no test applies.
     pub test: Option<&'static str>,
-    /// Two-sided p-value of that test.
+    /// Two-sided p-value of that test, or `null`.
     pub p_value: Option<f64>,
-    /// Whether the p-value is 0.05 or more.
+    /// Whether the p-value is 0.05 or more, or `null`.
     pub within_noise: Option<bool>,
     /// The finding in words, which start with `metric`.
     pub text: String,
 }
 
 /// Numbers of the rows that two models both have scored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PairedRows {
     /// All of them.
     pub rows: usize,

@@ -1,5 +1,6 @@
 //! Test of whether two models differ by more than the choice of rows explains.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::answers::{Answers, Metric};
@@ -7,19 +8,20 @@ use crate::contrast::Contrast;
 use crate::statistics::Share;
 
 /// Difference between the right answers of two models.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Difference {
     /// Metric that is compared.
+    #[schemars(with = "serde_json::Value")]
     pub metric: Metric,
-    /// Score of the first model.
+    /// Score of the first model, as in [`analysis.scores`](#error-analysis).
     pub first: Share,
-    /// Score of the second model.
+    /// [The same](#error-analysis) for the second model.
     pub second: Share,
-    /// Present if both answered the same rows.
+    /// Rows that only one model gets right; `null` unless both answered the same rows.
     pub paired: Option<Discordant>,
-    /// Two-sided, of McNemar's exact test if the rows are paired, and else of Fisher's. Paired rows
-    /// with repeated prompts get a permutation test.
+    /// Two-sided p-value of McNemar's exact test if the rows are paired, and else of Fisher's.
+    /// Paired rows with repeated prompts get a permutation test.
     pub p_value: f64,
     /// Whether the p-value is 0.05 or more.
     pub within_noise: bool,
@@ -28,7 +30,7 @@ pub struct Difference {
 }
 
 /// Rows that only one of two models gets right.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Discordant {
     /// Those of the first.

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use fleetune_spec::labels::{Classes, Label};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Name of the mean F1 of a classifier's classes.
@@ -15,7 +16,7 @@ const STRAYS_MAX: usize = 10_000;
 const COMMONEST: usize = 20;
 
 /// Scores of answers that are labels.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Labels {
     /// Unweighted mean of the classes' F1.
@@ -31,7 +32,7 @@ pub struct Labels {
 }
 
 /// Scores of one label.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Class {
     /// Its text.
@@ -47,7 +48,7 @@ pub struct Class {
 }
 
 /// One label answered for another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Confusion {
     /// The right label.
@@ -59,7 +60,7 @@ pub struct Confusion {
 }
 
 /// Answer that is no label.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct StrayAnswer {
     /// Its text; of a long one, the start.

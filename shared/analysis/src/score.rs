@@ -1,5 +1,6 @@
 //! Any score of a model's answers, with its value for each row and its interval.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::answers::{Analysis, Answers, Metric, Row};
@@ -13,7 +14,7 @@ use crate::statistics::{Estimate, Share};
 use crate::surest::SurestRows;
 
 /// All that is reported of one score.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Rating {
     /// Name of the score in `fleetune eval`.
     pub name: String,
@@ -24,7 +25,9 @@ pub struct Rating {
     pub of_verdicts: bool,
     /// Its values for trivial answers.
     pub baselines: Vec<Baseline>,
-    /// Present if it compares sets of labels.
+    /// For `label_f1`, an object with `micro_f1`, `macro_f1`, `samples_f1` and `classes`, as in
+    /// `analysis.labels`.
+    #[schemars(with = "serde_json::Value")]
     pub label_sets: Option<LabelTable>,
 }
 
@@ -39,20 +42,20 @@ pub struct LabelTable {
 }
 
 /// Analysis of a model's answers, with all their scores.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Summary {
     /// The part that counts verdicts.
     #[serde(flatten)]
     pub analysis: Analysis,
-    /// The scores in the order of [`Score::all`].
+    /// All scores, the main one first.
     pub metrics: Vec<Rating>,
-    /// Accuracy by probability, if the answers have one.
+    /// Only if the answers have a `probability`: the surest 50, 80 and 95 % of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub surest: Vec<SurestRows>,
-    /// Mark of the scores, if a stop text or the token limit has spoiled some rows.
+    /// Only if a stop text or the token limit has spoiled some rows, a clause that counts them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<String>,
-    /// Clause that counts the calls, if the model had tools.
+    /// Only if the model had tools, a clause that counts its calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tools: Option<String>,
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -61,17 +62,18 @@ pub struct Selection<'a> {
 }
 
 /// Part of a list.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Page {
     /// Length of the whole list.
     pub total: usize,
     /// Offset of the next part, if there is one.
     pub next: Option<usize>,
-    /// Number of rows that both models answered, if two are compared.
+    /// With `--against`, the number of rows that both models answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub common: Option<usize>,
-    /// Lines of the file, without token ids. `other` is the line of the other model.
+    /// [The listed completions](#saved-completions), without token ids. With `--against`, each has
+    /// that of the other model as `other`.
     pub rows: Vec<Value>,
 }
 

@@ -1,5 +1,6 @@
 //! Confidence intervals and exact tests for counts of right answers.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use statrs::function::beta::beta_reg;
 
@@ -9,22 +10,23 @@ use crate::prompts::Prompts;
 const Z: f64 = 1.959_963_984_540_054;
 
 /// Value of a score with its 95 % confidence interval.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Estimate {
     /// Score of all rows.
     pub value: f64,
     /// Number of scored rows.
     pub rows: usize,
-    /// Rows that score 1, if the score is a mean and all others score 0.
+    /// Rows that score 1, if the score is a mean and all others score 0; else `null`.
     pub right: Option<usize>,
-    /// Lower end: Wilson's if there is `right`, and else of a bootstrap, which needs two prompts.
+    /// Lower end of its confidence interval, or `null`: Wilson's if there is `right`, and else of a
+    /// bootstrap, which needs two prompts.
     pub low: Option<f64>,
     /// Upper end.
     pub high: Option<f64>,
 }
 
 /// Share of right answers, with Wilson's 95 % score interval.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Share {
     /// Right answers.
@@ -33,9 +35,9 @@ pub struct Share {
     pub rows: usize,
     /// Their quotient.
     pub value: f64,
-    /// Lower end of the interval.
+    /// Lower end of the confidence interval.
     pub low: f64,
-    /// Upper end of the interval.
+    /// Its upper end.
     pub high: f64,
 }
 

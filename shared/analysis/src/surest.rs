@@ -1,13 +1,14 @@
 //! Accuracy of the answers with the highest probabilities, which shows whether a person needs to
 //! review only the others.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Shares of the judged rows, in percent.
 const PERCENTS: [usize; 3] = [50, 80, 95];
 
 /// The rows of which a model was surest.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct SurestRows {
     /// Share of all judged rows that was asked for, in percent.
     pub percent: usize,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::{CheckpointingChoice, CheckpointingLevel, EvalStrategy, RecipeError};
@@ -10,18 +11,19 @@ use crate::{Device, Recipe};
 /// Changes that an attempt makes to its recipe to save memory. Each optimizer step still uses the
 /// same rows in the same order, but in other micro-batches and with more activation checkpointing.
 /// The stored recipe does not change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BatchChange {
     /// Rows per micro-batch.
     pub micro_batch: u64,
     /// Micro-batches per optimizer step.
     pub accumulation: u64,
     /// Activation checkpointing level.
+    #[schemars(with = "serde_json::Value")]
     pub checkpointing: CheckpointingLevel,
-    /// Answers that a rollout decodes at a time; `None` for the recipe's number.
+    /// Answers that a rollout decodes at a time, only if this differs from the recipe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_num_seqs: Option<u64>,
-    /// Whether it switches `activation_offloading` on.
+    /// Only `true`, if it switches `activation_offloading` on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub activation_offloading: bool,
 }

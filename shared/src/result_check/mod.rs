@@ -16,6 +16,7 @@ mod start;
 mod tests;
 mod tools;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::answers::ShownAnswer;
@@ -27,15 +28,17 @@ use self::records::RunAnswers;
 use crate::{Recipe, ResultScores, StepMetrics};
 
 /// Findings about a result.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ResultCheck {
     /// Each fault with its likely cause, and the key to change. They quote no row.
     pub warnings: Vec<String>,
-    /// Each question that the rows were too few to answer.
+    /// What the rows were too few to show; absent if there is no such doubt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// A few answers beside those of the base, faulty ones first.
+    /// Up to three answers, faulty ones first, each with its `prompt`, and `answer`, `base` and
+    /// `expected`.
+    #[schemars(with = "serde_json::Value")]
     pub answers: Vec<ShownAnswer>,
 }
 

@@ -1,5 +1,6 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
+pub(super) mod json;
 mod row;
 
 use fleetune_estimate::int8::least_with_int8;
@@ -9,15 +10,16 @@ use fleetune_estimate::{
 use fleetune_scheduler::state::queue::int8::int8_notes;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use self::json::{EstimatesJson, ReportJson};
 pub(crate) use self::row::Placed;
 use self::row::{Row, Way};
 use super::bar::bar;
 use super::durations::Durations;
 use super::phase::estimated_for;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, sanitize_line};
+use super::{Colour, Show, Style, Table, sanitize_line, to_json};
 
 /// Result of `estimate`. People see the fleet's report; scripts get the same values with any fleet.
 pub(crate) struct Estimates {
@@ -35,10 +37,11 @@ impl Show for Estimates {
     }
 
     fn json(&self) -> Value {
-        let mut json = self.report.json();
-        json["fleet"] = json!(self.fleet.as_ref().map(EstimateReport::json));
-        json["durations"] = self.durations.json();
-        json
+        to_json(&EstimatesJson {
+            report: ReportJson::of(&self.report),
+            fleet: self.fleet.as_ref().map(ReportJson::of),
+            durations: self.durations.json(),
+        })
     }
 
     fn quiet(&self) -> String {
@@ -283,111 +286,10 @@ impl Show for EstimateReport {
     }
 
     fn json(&self) -> Value {
-        let gpu = |(index, row @ Row { fit, way, streamed, .. }): (usize, &Row<'_>)| {
-            json!({
-                "name": fit.gpu.name,
-                "vram_bytes_total": fit.gpu.vram_bytes_total,
-                "vram_bytes_usable": fit.gpu.usable(),
-                "fits": fit.headroom != Headroom::No,
-                "verdict": fit.headroom,
-                "tier": fit.gpu.tier(),
-                "max_length_fits": fit.length,
-                "max_length_fits_offloaded": self.length_offloaded(index),
-                "offloads": *way == Way::Offloads,
-                "streams": *way == Way::Streams,
-                "layer_offloading": streamed.map(|level| json!({
-                    "blocks": level.blocks,
-                    "vram_bytes_needed": level.need,
-                    "host_bytes_locked": level.host.locked(),
-                    "added_time_percent": level.added_percent,
-                })),
-                "int8_matmul": row.is_int8,
-                "micro_batch_fits": fit.rows,
-                "changes_to_fit": row.advice(&self.keys),
-                "obstacle": row.obstacle,
-            })
-        };
-        let mut report = json!({
-            "name": self.name,
-            "about": self.about,
-            "estimate": self.need.estimate,
-            "vram_bytes_needed": self.need.total(),
-            "vram_bytes_low": self.need.low,
-            "vram_bytes_high": self.need.high,
-            "vram_bytes_useful": self.useful,
-            "host": self.host,
-            "host_bytes_locked": self.host.locked(),
-            "device": self.device,
-            "gpus": self.rows().iter().enumerate().map(gpu).collect::<Vec<_>>(),
-        });
-        if let Some((rollout, step)) = &self.phases {
-            report["vram_bytes_step"] = json!(step);
-            report["vram_bytes_rollout"] = json!(rollout.estimate.total());
-            report["rollout"] = json!({
-                "estimate": rollout.estimate,
-                "cache_bytes": rollout.cache,
-                "max_num_seqs": rollout.sequences,
-            });
-        }
-        if self.keys.int8_matmul == Some(true) {
-            let Int8Report { need, notes } = &self.int8;
-            report["int8_matmul"] = json!({"vram_bytes_needed": need, "notes": notes});
-        }
-        if let Some(Offloaded { need, host, .. }) = &self.offloaded {
-            report["offloaded"] = json!({
-                "vram_bytes_needed": need.total(),
-                "host": host,
-                "host_bytes_locked": host.locked(),
-            });
-        }
-        report
+        to_json(&ReportJson::of(self))
     }
 
     fn quiet(&self) -> String {
         self.need.total().0.to_string()
     }
 }
-
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Memory estimates
-
-`estimate` prints one object.
-
-- `name`, `about`: The job's name, and its model, runtime and micro-batch in one line.
-- `estimate`, `vram_bytes_needed`: [The parts of the estimate](#parts-of-an-estimate), and their
-    sum.
-- `vram_bytes_low`, `vram_bytes_high`: The interval around it.
-- `vram_bytes_useful`: The most memory that the job can use, if it keeps more activations where
-    memory is free.
-- `vram_bytes_rollout`, `vram_bytes_step`: For a task that generates completions, the memory of
-    the rollout and of the training step.
-- `rollout.estimate`, `rollout.cache_bytes`, `rollout.max_num_seqs`: The parts of the rollout, its
-    KV cache, and the completions that it decodes at a time.
-- `host_bytes_locked`: The host memory that offloading and paged optimizers lock.
-- `host.activations`, `host.embedding`, `host.optimizer`, `host.layers`: The parts of that memory.
-- `offloaded.vram_bytes_needed`, `offloaded.host`, `offloaded.host_bytes_locked`: The same for the
-    last level of `gradient_checkpointing: auto`.
-- `int8_matmul.vram_bytes_needed`, `int8_matmul.notes`: For a recipe with that key, the least memory
-    with which it has an effect, and sentences on where it has none. The memory is `null` if the
-    task, method, base or data type rules the key out.
-- `gpus.name`, `gpus.vram_bytes_total`, `gpus.vram_bytes_usable`: Each GPU, with its memory and
-    the part that jobs can use.
-- `gpus.fits`, `gpus.verdict`: Whether the job fits, and `comfortable`, `tight` or `no`.
-- `gpus.tier`: `fast`, `slow` (no tensor cores) or `unusable` (too old).
-- `gpus.offloads`: Whether the job fits only by offloading.
-- `gpus.streams`: Whether it fits only by streaming blocks, with `layer_offloading`.
-- `gpus.layer_offloading.blocks`, `gpus.layer_offloading.vram_bytes_needed`,
-    `gpus.layer_offloading.host_bytes_locked`, `gpus.layer_offloading.added_time_percent`: What the
-    job streams there, or would stream with that key, and what that costs. `gpus.layer_offloading`
-    is `null` if the job fits without streaming, or not even with it.
-- `gpus.int8_matmul`: Whether the job multiplies in INT8 if it has the GPU alone.
-- `gpus.max_length_fits`, `gpus.max_length_fits_offloaded`, `gpus.micro_batch_fits`: The longest
-    row that fits, the longest with offloading, and the most rows at a time.
-- `gpus.changes_to_fit`: The changes of the recipe that would make it fit.
-- `gpus.obstacle`: What keeps the job from an agent apart from its GPU's memory, such as a missing
-    label or too little host memory; else `null`.
-- `device`: `cuda` or `cpu`, for which the estimate holds.
-- `fleet`: The keys above for the fleet's own device and GPUs, or `null`. Only this key and the next
-    depend on a fleet.
-- `durations`: [How long the job would take](#durations).";

@@ -14,7 +14,7 @@ use fleetune_shared::{
     Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
     format_duration, job_ranges,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::fact::{Fact, detail, fact};
 use super::{JobHistory, brief, json, memory};
@@ -24,7 +24,7 @@ use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, attempts_may_overlap, history, jobs, local_time, now_ms,
     oom_retry, phase_word, sample_lines, sanitize, sanitize_line, seconds, shown_answers, since,
-    sparkline,
+    sparkline, to_json,
 };
 
 /// Job with the curve of its loss or reward.
@@ -469,35 +469,24 @@ impl Show for JobCard<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut value = json::details(self.job);
-        json::fill(&mut value, jobs::json(&self.summary));
-        if let Some(evaluates) = &self.evaluates {
-            value["evaluates"] = json!(evaluates);
-        }
-        if let Some(saves) = &self.saves {
-            value["saves"] = json!(saves);
-        }
-        if !self.sandbox_warnings.is_empty() {
-            value["sandbox_warnings"] = json!(self.sandbox_warnings);
-        }
-        value["losses"] = json!(self.losses);
-        if let Some(scores) = &self.scores {
-            value["scores"] = json!(scores);
-        }
-        if let Some(rewards) = self.summary.rewards {
-            value["rewards"] = json!(rewards);
-        }
+        let mut job = json::details(self.job);
+        json::fill(&mut job, json::job_line(&self.summary));
         let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
-        value["eval_metrics"] = evaluation.map_or_else(|| json!({}), |(_, metrics)| json!(metrics));
-        if let Some(history) = self.history.filter(|history| !history.initial.is_empty()) {
-            value["initial_eval_metrics"] = json!(history.initial);
-        }
         let samples = self.history.and_then(|history| history.samples.as_ref());
-        if self.job.rewards.is_some() || samples.is_some() {
-            value["step_rewards"] = json!(self.history.map_or(&[][..], |it| &it.rewards));
-            value["samples"] = json!(samples);
-        }
-        value
+        let has_rewards = self.job.rewards.is_some() || samples.is_some();
+        to_json(&json::CardJson {
+            job,
+            evaluates: self.evaluates.as_ref(),
+            saves: self.saves.as_deref(),
+            sandbox_warnings: Some(&self.sandbox_warnings).filter(|it| !it.is_empty()),
+            losses: self.losses,
+            scores: self.scores.as_ref(),
+            rewards: self.summary.rewards,
+            eval_metrics: evaluation.map(|(_, metrics)| metrics.clone()).unwrap_or_default(),
+            initial_eval_metrics: self.history.map(|it| &it.initial).filter(|it| !it.is_empty()),
+            step_rewards: has_rewards.then(|| self.history.map_or(&[][..], |it| &it.rewards)),
+            samples: has_rewards.then_some(samples),
+        })
     }
 
     fn quiet(&self) -> String {

@@ -2,20 +2,62 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::Ratio;
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::view::{JobSummary, JobView};
-use serde_json::{Value, json};
+use fleetune_shared::{
+    AttemptRecord, Ratio, ResultScores, RewardProgress, Samples, SavedCheckpoint,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
-use crate::output::time::with_times;
-use crate::output::typed_value;
+use crate::output::{Section, iso, to_json, typed_value};
+
+pub(crate) const JOBS: Section = Section::of::<JobLine>("## Jobs");
+pub(crate) const DETAILS: Section =
+    Section::of::<CardJson<'_>>("### Details of a job").without::<JobLine>();
+pub(crate) const ATTEMPTS: Section = Section::of::<AttemptJson<'_>>("### Attempts");
+
+/// `job list` prints a list of objects with these keys. For
+/// [another user's job](../operate/security.md#what-others-see), `private` is true, losses are
+/// `null`, `rewards` is absent, `sweep_keys`, `tags` and `note` are empty, and messages are
+/// replaced.
+#[derive(Serialize, JsonSchema)]
+struct JobLine {
+    #[serde(flatten)]
+    #[schemars(with = "JobSummary")]
+    keys: Map<String, Value>,
+    /// Time from its start to its end.
+    seconds: Option<f64>,
+}
+
+impl JobLine {
+    /// Converts either view of a job, and replaces its times in milliseconds with ISO 8601.
+    fn of(view: &impl Serialize) -> Self {
+        let Value::Object(mut keys) = to_json(view) else { unreachable!("a view is a struct") };
+        let ms = |key: &str| keys.get(key).and_then(Value::as_u64);
+        let span = ms("started_ms").zip(ms("ended_ms"));
+        for key in ["submitted", "started", "ended", "expected_start", "files_removed"] {
+            if let Some(ms) = keys.shift_remove(&format!("{key}_ms")) {
+                keys.insert(key.into(), ms.as_u64().map(iso).into());
+            }
+        }
+        Self { keys, seconds: span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0) }
+    }
+}
+
+/// Converts a job to JSON as in lists.
+pub(crate) fn job_line(job: &JobSummary) -> Value {
+    to_json(&JobLine::of(job))
+}
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
 pub(crate) fn add_details(line: &mut Value, job: &JobView) {
     fill(line, details(job));
-    line["job_kind"] = json!(job.job_kind);
+    line["job_kind"] = to_json(&job.job_kind);
 }
 
 /// Sets the keys that an object lacks, or has as `null`.
@@ -40,86 +82,98 @@ pub(crate) fn shown_recipe(job: &JobView) -> Value {
 
 /// Converts a job to JSON, with its recipe as an object.
 pub(super) fn details(job: &JobView) -> Value {
-    let mut value = with_times(serde_json::to_value(job).unwrap_or_default());
-    if let Value::Object(map) = &mut value {
-        let recipe = shown_recipe(job);
-        let in_recipe = |key: &str| key.split('.').fold(&recipe, |value, part| &value[part]);
-        let swept =
-            job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key))));
-        map.insert("sweep_values".into(), json!(swept.collect::<BTreeMap<_, _>>()));
-        map.insert("inputs".into(), json!(JobInputs(&job.inputs).without_commits()));
-        map.shift_remove("recipe_json");
-        map.insert("recipe".into(), recipe);
-        map.insert("vram_bytes_needed".into(), job.estimate.total().0.into());
-        for (value, record) in
-            map["attempts"].as_array_mut().into_iter().flatten().zip(&job.attempts)
-        {
-            value["family"] = record.family.name().into();
-            value["correction"] = record.correction.as_f64().into();
-            value["error"] = record.error().map(Ratio::as_f64).into();
-        }
-        map.insert("loss".into(), JobSummary::from(job).loss.into());
-    }
-    value
+    let mut line = JobLine::of(job);
+    line.keys.shift_remove("recipe_json");
+    let recipe = shown_recipe(job);
+    let in_recipe = |key: &str| key.split('.').fold(&recipe, |value, part| &value[part]);
+    let swept = job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key))));
+    let attempts = job.attempts.iter().map(|record| AttemptJson {
+        record,
+        family: record.family.name(),
+        correction: record.correction.as_f64(),
+        error: record.error().map(Ratio::as_f64),
+    });
+    to_json(&Details {
+        line,
+        sweep_values: swept.collect(),
+        inputs: to_json(&JobInputs(&job.inputs).without_commits()),
+        recipe: &recipe,
+        vram_bytes_needed: job.estimate.total().0,
+        attempts: attempts.collect(),
+        loss: JobSummary::from(job).loss,
+    })
 }
 
-/// Section of [the JSON reference](crate::output::json_keys).
-pub(crate) const JSON_KEYS: &str = "\
-### Details of a job
+#[derive(Serialize, JsonSchema)]
+struct Details<'a> {
+    #[serde(flatten)]
+    #[schemars(with = "JobView")]
+    line: JobLine,
+    /// `sweep_keys` with their types, so `8` in place of `"8"`.
+    sweep_values: BTreeMap<&'a String, Value>,
+    /// The input files, each with `role`, `name`, `blob` and `bytes`.
+    inputs: Value,
+    /// The recipe.
+    recipe: &'a Value,
+    vram_bytes_needed: u64,
+    /// [The latest attempts that have ended](#attempts).
+    attempts: Vec<AttemptJson<'a>>,
+    loss: Option<f64>,
+}
 
-`job show`, `submit --wait` and `submit --follow` print one job with the keys above and these.
-In `job list`, `job cancel`, `job stop`, `job wait`, `job priority` and sweeps, the jobs that you may
-read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_metrics`,
-`step_rewards` and `samples`.
+/// Each item of `attempts` has these keys.
+#[derive(Serialize, JsonSchema)]
+struct AttemptJson<'a> {
+    #[serde(flatten)]
+    record: &'a AttemptRecord,
+    /// Family of the GPU.
+    family: &'a str,
+    /// Factor that earlier attempts gave the estimate.
+    correction: f64,
+    /// Relative error of the corrected estimate, for an attempt that has finished.
+    error: Option<f64>,
+}
 
-- `recipe`: The recipe.
-- `model`: The configuration of the base model.
-- `inputs`: The input files, each with `role`, `name`, `blob` and `bytes`.
-- `sweep_values`: `sweep_keys` with their types, so `8` in place of `\"8\"`.
-- `latest`: [The metrics of the last step](#metrics-and-logs).
-- `losses`: The loss of each step.
-- `scores.step`, `scores.metrics`: The step of the kept weights and the metrics of their
-    evaluation, only for a training job that has succeeded.
-- `eval_metrics`: All metrics of the last evaluation, such as `eval_loss`.
-- `initial_eval_metrics`: The metrics before the first step, from tasks and from `eval_on_start`;
-    absent without either.
-- `step_rewards`, `samples`: The mean reward of each step, and the latest
-    [sample completions](#sample-completions) or `null`, only for a job that learns from rewards.
-- `summary`: [The totals](#summary-of-a-run) of a job that has succeeded.
-- `checkpoint`: [The files](#files-and-lineage) of the last checkpoint, while they are stored.
-- `saves`: The named checkpoints of a loop, each with `path`, `artifact`, `saved_ms` and `ttl_ms`.
-- `sandbox_warnings`: What the sandbox has refused to the job's Python files, if anything. Only
-    `job show` and a submission that waits have it.
-- `stop.weights`, `stop.reason`: For a job that was stopped, whether it keeps the `best` or the
-    `latest` weights, and the cause.
-- `resumed_from`: The job from whose checkpoint it started.
-- `files_removed`: The time at which its stored files were removed.
-- `served`: True while its weights are [being served](job-rules.md#removals), and else absent. Lists
-    lack it.
-- `retention.expires_ms`, `retention.kept_by`, `retention.keep_tags`: When its files expire, or else
-    the tag, work or server that keeps them, and all tags that keep a job. Lists lack them, and so does a
-    job to which no time of retention applies.
-- `check.warnings`: The faults that [the check of its result](evaluation.md#the-check-of-a-result) has
-    found. Only a training that has succeeded has `check`, and lists lack it.
-- `check.notes`: What the rows were too few to show; absent if there is no such doubt.
-- `check.answers`: Up to three answers, each with its `prompt`, and `answer`, `base` and `expected`.
-- `evaluations`: The jobs that have evaluated its weights, oldest first.
-- `evaluates.job`, `evaluates.data`: The evaluated job and the files of the data, only in
-    `job show` of an evaluation.
-- `estimate`: [The parts of the memory estimate](#parts-of-an-estimate).
-- `attempts`: [The latest attempts that have ended](#attempts).
-- `oom_retry`: [How the job is tried since it ran out of memory](#retries-after-oom).";
-
-/// Section of [the JSON reference](crate::output::json_keys).
-pub(crate) const ATTEMPT_KEYS: &str = "\
-### Attempts
-
-- `attempt`, `agent`, `family`: The attempt's number, its agent and the family of its GPU.
-- `started_ms`, `ended_ms`: When its memory was reserved and released.
-- `end`: `finished`, `out_of_memory`, `failed`, or `released` if it was preempted, cancelled or
-    lost.
-- `vram_bytes_estimated`, `correction`, `vram_bytes_reserved`: The estimate for the recipe, the
-    factor that earlier attempts gave it, and the reserved memory.
-- `vram_bytes_batch_estimate`: The uncorrected estimate for the largest micro-batch that ran.
-- `vram_bytes_peak`, `peak_source`: The measured peak, and what measured it.
-- `error`: The relative error of the corrected estimate, for an attempt that has finished.";
+/// `job show`, `submit --wait` and `submit --follow` print one job with the keys above and these.
+/// In `job list`, `job cancel`, `job stop`, `job wait`, `job priority` and sweeps, the jobs that
+/// you may read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_metrics`,
+/// `step_rewards` and `samples`.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CardJson<'a> {
+    #[serde(flatten)]
+    #[schemars(with = "Details<'static>")]
+    pub(super) job: Value,
+    /// `evaluates.job`, `evaluates.data`: The evaluated job and the files of the data, only in
+    /// `job show` of an evaluation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    pub(super) evaluates: Option<&'a Evaluated>,
+    /// The named checkpoints of a loop, each with `path`, `artifact`, `saved_ms` and `ttl_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    pub(super) saves: Option<&'a [SavedCheckpoint]>,
+    /// What the sandbox has refused to the job's Python files, if anything. Only `job show` and a
+    /// submission that waits have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sandbox_warnings: Option<&'a Vec<String>>,
+    /// The loss of each step.
+    pub(super) losses: &'a [f64],
+    /// The evaluation of the kept weights, only for a training job that has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) scores: Option<&'a ResultScores>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rewards: Option<RewardProgress>,
+    /// All metrics of the last evaluation, such as `eval_loss`.
+    pub(super) eval_metrics: BTreeMap<String, f64>,
+    /// The metrics before the first step, from tasks and from `eval_on_start`; absent without
+    /// either.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) initial_eval_metrics: Option<&'a BTreeMap<String, f64>>,
+    /// `step_rewards`, `samples`: The mean reward of each step, and the latest
+    /// [sample completions](#sample-completions) or `null`, only for a job that learns from
+    /// rewards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) step_rewards: Option<&'a [Option<f64>]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) samples: Option<Option<&'a Samples>>,
+}

@@ -3,13 +3,13 @@
 mod brief;
 mod card;
 mod fact;
-mod json;
+pub(super) mod json;
 mod local;
 mod memory;
 mod steps;
 
 pub(crate) use brief::{first_answer, first_samples};
 pub(crate) use card::JobCard;
-pub(crate) use json::{ATTEMPT_KEYS, JSON_KEYS, add_details, shown_recipe};
+pub(crate) use json::{add_details, job_line, shown_recipe};
 pub(crate) use local::local_run_card;
 pub(crate) use steps::JobHistory;

@@ -1,4 +1,5 @@
-//! The keys that the manual describes are those of the output, in both directions.
+//! Samples check the keys that no schema can: those that are renamed for printing, and those inside
+//! values without a schema.
 
 use std::collections::BTreeSet;
 
@@ -6,28 +7,22 @@ use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::Summary;
 use fleetune_analysis::{Answers, Page};
 use fleetune_estimate::{Rollout, Sizer};
-use fleetune_scheduler::compare::Comparison;
-use fleetune_scheduler::compare::study::Study;
 use fleetune_shared::view::JobSummary;
-use fleetune_shared::{
-    ByteSize, Device, JobLimit, LimitsView, ModelSpec, Recipe, Removal, Role, UsageReport,
-    UsageRow, UserLimits,
-};
+use fleetune_shared::{ByteSize, Device, LimitsView, ModelSpec, Recipe, UserLimits};
 use serde_json::{Value, from_value, json};
 
-use super::{report, rewards, views};
-use crate::failure::Failure;
+use super::{rewards, views};
+use crate::output::json_sections::{
+    AGENT_HISTORY, AGENTS, ANALYSIS, BOOKINGS, DETAILS, ESTIMATES, JOBS, LIMITS, REMOVALS, SWEEPS,
+};
 use crate::output::{
-    AdapterList, AgentList, CalibrationReport, ComparisonReport, CredentialSource, ErrorAnalysis,
-    EstimateReport, ExplanationReport, Identity, JSON_SECTIONS, JobCard, JobHistory, LimitList,
-    Removed, Show, UsageTables, job_line,
+    AgentList, ErrorAnalysis, EstimateReport, JobCard, JobHistory, LimitList, Section, Show,
+    job_line,
 };
 
 /// Returns the keys that a section describes, with the objects that hold them.
-fn described(heading: &str) -> BTreeSet<String> {
-    let has_heading =
-        |text: &&&str| text.lines().next().unwrap().ends_with(&format!("# {heading}"));
-    let section = JSON_SECTIONS.iter().find(has_heading).expect(heading);
+fn described(section: &Section) -> BTreeSet<String> {
+    let section = section.markdown().unwrap();
     let mut keys = BTreeSet::new();
     for item in section.split("\n- ").skip(1) {
         let (names, _) = item.split_once("`:").expect(item);
@@ -55,32 +50,24 @@ fn add_keys(value: &Value, start: &str, known: &BTreeSet<String>, found: &mut BT
     }
 }
 
-#[track_caller]
-fn assert_same(headings: &[&str], written: &BTreeSet<String>, described: &BTreeSet<String>) {
-    let undescribed = Vec::from_iter(written.difference(described));
-    let unwritten = Vec::from_iter(described.difference(written));
-    assert!(
-        undescribed.is_empty() && unwritten.is_empty(),
-        "{headings:?}: the manual lacks {undescribed:?}, and the output lacks {unwritten:?}"
-    );
-}
-
 /// Compares sections with a sample, or a list of samples that have all optional keys between them.
 #[track_caller]
-fn assert_describes(headings: &[&str], samples: &Value) {
-    let known = headings.iter().flat_map(|heading| described(heading)).collect();
+fn assert_describes(sections: &[Section], samples: &Value) {
+    let known = sections.iter().flat_map(described).collect();
     let mut found = BTreeSet::new();
     add_keys(samples, "", &known, &mut found);
-    assert_same(headings, &found, &known);
+    let undescribed = Vec::from_iter(found.difference(&known));
+    let unwritten = Vec::from_iter(known.difference(&found));
+    assert!(
+        undescribed.is_empty() && unwritten.is_empty(),
+        "the manual lacks {undescribed:?}, and the output lacks {unwritten:?}"
+    );
 }
 
 #[test]
 #[should_panic(expected = r#"the manual lacks ["more"], and the output lacks ["dry_run", "kept"]"#)]
 fn a_difference_in_either_direction_fails() {
-    assert_describes(
-        &["Removals"],
-        &json!({"jobs": [], "bytes_freed": 0, "groups": [], "more": 1}),
-    );
+    assert_describes(&[REMOVALS], &json!({"jobs": [], "bytes_freed": 0, "groups": [], "more": 1}));
 }
 
 #[test]
@@ -98,9 +85,8 @@ fn jobs() {
     lines[0].results.insert("acc".into(), 1.0);
     lines[0].chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
     lines.push(JobSummary::from(&rewards::job()));
-    assert_describes(&["Adapters and models"], &AdapterList(&lines).json());
     let mut samples = Vec::from_iter(lines.iter().map(job_line));
-    assert_describes(&["Jobs"], &json!(samples));
+    assert_describes(&[JOBS], &json!(samples));
 
     let mut ended = views::jobs().remove(2);
     ended.stop = from_value(json!({"weights": "best", "reason": "stopped by ann"})).unwrap();
@@ -111,32 +97,11 @@ fn jobs() {
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
     card.saves = Some(Vec::new());
     card.sandbox_warnings = vec!["a.py: the sandbox refused a network socket".into()];
-    assert_describes(&["Attempts"], &card.json()["attempts"]);
     let mut steps = rewards::steps();
     steps[0].extra.insert("initial_eval_reward".into(), 0.125);
     let history = JobHistory::new(&steps, None);
     samples.extend([card.json(), JobCard::of(&rewards::job(), &history).json()]);
-    assert_describes(&["Jobs", "Details of a job"], &json!(samples));
-}
-
-#[test]
-fn parts_of_jobs() {
-    let mut job = views::jobs().remove(2);
-    let summary = job.summary.as_mut().unwrap();
-    summary.rewards = rewards::job().rewards;
-    summary.results.insert("acc".into(), 1.0);
-    let change = job.oom_retry.as_mut().unwrap().change.as_mut().unwrap();
-    change.max_num_seqs = Some(4);
-    change.activation_offloading = true;
-    job.lineage.as_mut().unwrap().removed_parents.push(views::lineage());
-    let files = json!({"artifact": job.artifact, "lineage": job.lineage});
-    assert_describes(&["Files and lineage"], &files);
-    assert_describes(&["Summary of a run"], &json!(job.summary));
-    assert_describes(&["Retries after OOM"], &json!(job.oom_retry));
-    assert_describes(&["Parts of an estimate"], &json!(job.estimate));
-    assert_describes(&["Metrics and logs"], &json!(job.latest));
-    assert_describes(&["Rewards"], &json!(rewards::job().rewards));
-    assert_describes(&["Sample completions"], &json!(rewards::samples()));
+    assert_describes(&[JOBS, DETAILS], &json!(samples));
 }
 
 #[test]
@@ -146,23 +111,12 @@ fn bookings() {
         "requested_ms": 1, "private": false, "location": {"host": "desk", "device": "GPU-12ab"},
     }))
     .unwrap();
-    assert_describes(&["Bookings"], &crate::output::BookingCard(&booking).json());
+    assert_describes(&[BOOKINGS], &crate::output::BookingCard(&booking).json());
     let style = crate::output::Style::of(&std::io::stdout());
     let text = crate::output::BookingCard(&booking).table(style);
     assert!(
         text.contains("Log in to desk") && text.contains("export CUDA_VISIBLE_DEVICES=GPU-12ab")
     );
-}
-
-#[test]
-fn explanations() {
-    let mut why = views::explanation();
-    why.limits = vec![
-        JobLimit::Priority { requested: 2, max: 1 },
-        JobLimit::Gpus { in_use: 1, max: 1 },
-        JobLimit::Time { used_ms: 1, expected_ms: None, max_ms: 2 },
-    ];
-    assert_describes(&["Why a job waits"], &ExplanationReport::new(&why, None).json());
 }
 
 #[test]
@@ -179,14 +133,11 @@ fn estimates() {
     let estimate = EstimateReport { phases, ..super::report_on(&sizer, &recipe, &[24, 8]) };
     let durations = crate::output::Durations::Absent;
     let estimates = crate::output::Estimates { report: estimate, fleet: None, durations };
-    assert_describes(&["Memory estimates"], &estimates.json());
-    let history = CalibrationReport(&views::history()).json();
-    assert_describes(&["Corrections of estimates"], &history);
-    assert_describes(&["Accuracy of estimates"], &history["fleet"]);
+    assert_describes(&[ESTIMATES], &estimates.json());
 }
 
 #[test]
-fn sweeps_and_comparisons() {
+fn sweeps() {
     let mut sweep = views::sweep();
     sweep.sweep.trials[0].results[0].eval_loss = Some(1.0);
     sweep.sweep.mean_over_seeds = Some(2);
@@ -199,21 +150,7 @@ fn sweeps_and_comparisons() {
     sweep.sweep.stopping = true;
     sweep.sweep.stopped_trials = from_value(json!([{"job": 1, "seen": 0.5}])).unwrap();
     sweep.sweep.tie_break = Some("tied".into());
-    assert_describes(&["Sweeps and pipelines"], &sweep.json());
-
-    let job = json!({"id": 1, "name": "", "user": "", "phase": "succeeded", "status": "",
-        "complete": true, "gpu_hours": 1.0, "values": {},
-        "metrics": {"eval_loss": {"value": 1.0, "step": 1}}});
-    let group = json!({"values": {}, "jobs": [], "left_out": [],
-        "metrics": {"eval_loss": {"n": 2, "mean": 1.0, "std": 0.1}}});
-    let comparison = json!({"metric": "eval_loss", "goal": "minimize", "keys": [], "warnings": [],
-        "metrics": [{"name": "eval_loss", "goal": "minimize", "source": "held_out"}],
-        "jobs": [job], "groups": [group, group]});
-    let comparison = &from_value::<Comparison>(comparison).unwrap();
-    let mut study = Study::of(comparison, &[], &[]);
-    let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}, "marks": [""]});
-    study.baselines.push(from_value(baseline).unwrap());
-    assert_describes(&["Comparisons"], &ComparisonReport { comparison, study: &study }.json());
+    assert_describes(&[SWEEPS], &sweep.json());
 }
 
 #[test]
@@ -244,9 +181,7 @@ fn analyses() {
         listed: String::new(),
         classes_max: 1,
     };
-    assert_describes(&["Error analysis"], &analysis.json());
-    assert_describes(&["Difference between two models"], &analysis.json()["difference"]);
-    assert_describes(&["Test of a score"], &analysis.json()["contrasts"]);
+    assert_describes(&[ANALYSIS], &analysis.json());
     let table = analysis.table(crate::output::Style::PLAIN);
     let baseline =
         "trivial answer, always the commonest answer: exact_match 0.5000, macro_f1 0.3333";
@@ -267,9 +202,7 @@ fn agents() {
     offer.serves = true;
     offer.trains_online = true;
     offer.allowed_rewards.python = true;
-    assert_describes(&["Agents"], &AgentList { agents: &agents, now_ms: views::NOW }.json());
-    let states = agents.iter().map(|agent| json!(agent.offer.availability));
-    assert_describes(&["Availability of a GPU"], &states.collect());
+    assert_describes(&[AGENTS], &AgentList { agents: &agents, now_ms: views::NOW }.json());
 }
 
 #[test]
@@ -283,7 +216,7 @@ fn history_of_agents() {
         "incidents": [{"at_ms": 1, "kind": "of_a_later_version", "message": "", "jobs": [3]}]});
     let histories = [from_value(history).unwrap()];
     let card = AgentCard { now: &AgentList::new(&[]), history: &histories[0] };
-    assert_describes(&["History of agents"], &card.json());
+    assert_describes(&[AGENT_HISTORY], &card.json());
     let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let hours = "1.50 1.00 – 0.50 – – – <0.01";
     assert!(words(card.table(Style::PLAIN)).contains(&format!("week of 1970-01-01 {hours}")));
@@ -293,173 +226,7 @@ fn history_of_agents() {
 }
 
 #[test]
-fn demand_and_autoscaling() {
-    let round = crate::output::ScalingRound::default();
-    assert_describes(&["Demand"], &crate::output::DemandTable(round.demand).json());
-    assert_describes(&["Autoscaling"], &round.json(0));
-}
-
-#[test]
 fn users_and_their_limits() {
     let limits = LimitsView { users: vec![UserLimits::default()], ..LimitsView::default() };
-    assert_describes(&["Limits and usage"], &LimitList(&limits).json());
-    let row = UsageRow { user: None, machine: "desk".into(), device: Device::Cuda, gpu_ms: 1 };
-    let usage = UsageReport { rows: vec![row], ..UsageReport::default() };
-    assert_describes(&["Usage"], &UsageTables { report: &usage, by: None }.json());
-    let identity = Identity {
-        user: "ann".into(),
-        role: Role::Viewer,
-        coordinator: String::new(),
-        credential: CredentialSource::None,
-        limits: LimitsView::default(),
-    };
-    assert_describes(&["Logins and tokens"], &identity.json());
-}
-
-#[test]
-fn removals_and_errors() {
-    let groups = Some(crate::output::JobGroups::default());
-    let (removal, kept) = (Removal::default(), crate::output::JobGroups::default());
-    let removed = Removed { removal, dry_run: true, jobs_stay: false, groups, kept };
-    assert_describes(&["Removals"], &removed.json());
-    let failure = Failure::new("refused", "no").detail(String::new(), "refused", json!([]));
-    assert_describes(&["Errors"], &report(failure).json());
-}
-
-/// File below `src`, and a text in it. The code from that text to the next empty line writes JSON.
-type Writer = (&'static str, &'static str);
-
-/// Sections whose output needs a fleet, a model or files, so that there is no cheap sample.
-const WRITERS: &[(&str, &[Writer])] = &[
-    ("Log lines", &[("commands/job_log.rs", "let json = json!")]),
-    (
-        "Events while following a job",
-        &[
-            ("fleet/follow.rs", "json!({\"event\": \"step\""),
-            ("fleet/follow.rs", "json!({\"event\": \"samples\""),
-            ("fleet/follow.rs", "\"event\": \"log\""),
-        ],
-    ),
-    (
-        "New jobs",
-        &[
-            ("fleet/submission.rs", "fn json("),
-            ("commands/watch/job/retry.rs", "fn json("),
-            ("commands/training/sweep/mod.rs", "json!({\"sweep\": name})"),
-        ],
-    ),
-    ("Local training", &[("commands/training/train.rs", "json!({\"path\": out")]),
-    ("Dry runs", &[("commands/training/submit.rs", "fn json("), ("recipe/inputs.rs", "fn json(")]),
-    ("Dry runs of other commands", &[("commands/submission/report.rs", "fn json(")]),
-    ("Durations", &[("output/durations.rs", "fn json(")]),
-    ("Dry run of a sweep", &[("commands/training/sweep/mod.rs", "fn json(")]),
-    (
-        "New recipes",
-        &[
-            ("commands/start/init/mod.rs", "fn json("),
-            ("commands/start/init/choice.rs", "fn json("),
-        ],
-    ),
-    (
-        "Recipe of a job",
-        &[("output/recipe.rs", "fn json("), ("commands/watch/job/clone.rs", "fn json(")],
-    ),
-    ("Imported recipes", &[("commands/start/import.rs", "fn json(")]),
-    (
-        "Data checks",
-        &[("commands/check/data.rs", "fn json("), ("commands/check/preview.rs", "fn json(")],
-    ),
-    ("Images of a dataset", &[("output/images.rs", "fn json(")]),
-    ("Reward check", &[("commands/check/reward_check.rs", "fn json(")]),
-    (
-        "Evaluations",
-        &[
-            ("commands/inference/eval/results.rs", "let mut result = json!"),
-            ("commands/inference/eval/results.rs", "let one = |result: &Measured|"),
-            ("commands/inference/eval/several.rs", "let one = |row: &JobScores|"),
-        ],
-    ),
-    ("Generation", &[("commands/inference/generate/rows.rs", "fn json(")]),
-    ("Serving", &[("commands/inference/serve/mod.rs", "json!({\"address\"")]),
-    ("One adapter", &[("output/adapter.rs", "\"config\": self")]),
-    ("Pulled results", &[("commands/results/pull.rs", "fn json(")]),
-    (
-        "Merges and exports",
-        &[
-            ("commands/results/merge.rs", "json!({\"path\""),
-            ("commands/results/combine.rs", "json!({\"path\""),
-            ("commands/results/merge_models.rs", "json!({\"path\""),
-        ],
-    ),
-    (
-        "Tokens",
-        &[
-            ("commands/operate/token.rs", "json!({\"token\""),
-            ("commands/operate/token.rs", "fn json("),
-            ("commands/operate/token.rs", "json!({\"user\": user"),
-        ],
-    ),
-    ("Scrubs", &[("commands/operate/scrub.rs", "fn json(")]),
-    (
-        "Backups",
-        &[
-            ("commands/operate/backup.rs", "let json = json!({"),
-            ("commands/operate/backup.rs", "let json = json!({\"jobs\""),
-            ("commands/operate/backup.rs", "fn missing_json"),
-        ],
-    ),
-    (
-        "Services",
-        &[
-            ("commands/operate/service/install.rs", "let json = json!"),
-            ("commands/operate/service/mod.rs", "json!({\"removed\""),
-        ],
-    ),
-    ("GPU report", &[("commands/tools/selftest/report/mod.rs", "let mut json = json!")]),
-    ("Quick self-test", &[("commands/tools/selftest/mod.rs", "\"device\": name,")]),
-    (
-        "Pages of the manual",
-        &[
-            ("commands/tools/docs.rs", "let json = || json!"),
-            ("commands/tools/docs.rs", "let json = entries"),
-        ],
-    ),
-    (
-        "Demo and examples",
-        &[("commands/start/demo/mod.rs", "output.json(json!({"), ("output/answers.rs", "fn json(")],
-    ),
-    ("Example files", &[("commands/start/example/mod.rs", "fn json(")]),
-    (
-        "Other commands",
-        &[
-            ("commands/results/card.rs", "json!({\"card\""),
-            ("commands/operate/agent.rs", "json!({\"agent\""),
-            ("commands/operate/members.rs", "json!({\"removed\""),
-            ("commands/operate/members.rs", "json!({\"leader\""),
-            ("commands/operate/coordinator.rs", "json!({\"removed\""),
-        ],
-    ),
-];
-
-/// Returns the keys in a writer's `json!` literals, and those that it assigns.
-fn keys_in_code((file, start): Writer) -> Vec<String> {
-    let path = format!("{}/src/{file}", env!("CARGO_MANIFEST_DIR"));
-    let source = std::fs::read_to_string(path).expect(file);
-    let from = source.find(start).unwrap_or_else(|| panic!("{file} lacks `{start}`"));
-    let pieces = Vec::from_iter(source[from..].split("\n\n").next().unwrap().split('"'));
-    let is_key = |pair: &&[&str]| {
-        let is_word = pair[0].chars().all(|letter| letter.is_alphanumeric() || letter == '_');
-        is_word && !pair[0].is_empty() && (pair[1].starts_with(':') || pair[1].starts_with("] = "))
-    };
-    pieces.windows(2).filter(is_key).map(|pair| pair[0].to_owned()).collect()
-}
-
-#[test]
-fn outputs_without_a_sample_have_the_keys_in_their_code() {
-    for (heading, writers) in WRITERS {
-        let written = writers.iter().copied().flat_map(keys_in_code).collect();
-        let keys = described(heading);
-        let names = keys.iter().flat_map(|key| key.split('.')).map(str::to_owned);
-        assert_same(&[heading], &written, &names.collect());
-    }
+    assert_describes(&[LIMITS], &LimitList(&limits).json());
 }

@@ -3,12 +3,11 @@
 use clap::Args;
 use fleetune_proto::client::registry::Models;
 use fleetune_shared::registry::{ModelRef, RemoveModelRequest, VersionId};
-use serde_json::json;
 
 use crate::Failure;
 use crate::commands::question::{Question, agrees, being_served};
 use crate::context::Context;
-use crate::output::quantity;
+use crate::output::{RemovedVersions, quantity, to_json};
 use crate::terminal;
 
 /// Most versions that a message names.
@@ -63,7 +62,8 @@ impl Remove {
             format!("{verb} {}, which {frees} {}", named(&removal.versions), removal.bytes_freed);
         let versions = Vec::from_iter(removal.versions.iter().map(ToString::to_string));
         output.result(&text, &versions.join("\n"), || {
-            json!({"versions": versions, "bytes_freed": removal.bytes_freed, "dry_run": self.dry_run})
+            let bytes_freed = removal.bytes_freed.0;
+            to_json(&RemovedVersions { versions: &versions, bytes_freed, dry_run: self.dry_run })
         })
     }
 }
