@@ -19,6 +19,13 @@ const INDEX: &str = "README";
 /// Folder of the pages that the page of benchmarks lists, whose topics begin with `benchmarks/`.
 const REPORTS: &str = "../bench/reports/";
 
+/// Definitions from which the reference pages are generated.
+pub(crate) struct Program {
+    pub(crate) line: Command,
+    /// Sections of the reference of the JSON output, in order.
+    pub(crate) json: &'static [&'static [crate::output::Section]],
+}
+
 /// Page of the manual.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Page {
@@ -45,9 +52,9 @@ impl Page {
     /// Returns the page that has a section: this one, or else the only other one.
     ///
     /// Messages and files of earlier releases name sections that have since moved.
-    pub(crate) fn home_of(self, anchor: &str, line: &Command) -> Option<Self> {
+    pub(crate) fn home_of(self, anchor: &str, program: &Program) -> Option<Self> {
         let has_section = |page: &Self| {
-            let markdown = page.markdown(line);
+            let markdown = page.markdown(program);
             Section::all(&markdown).iter().any(|it| it.is_named(anchor))
         };
         if has_section(&self) {
@@ -88,9 +95,9 @@ impl Page {
         self.source.lines().next().unwrap_or_default().trim_start_matches("# ")
     }
 
-    /// Returns the page's Markdown with its generated parts. `line` is the program's command line.
-    pub(crate) fn markdown(self, line: &Command) -> String {
-        generated::filled_in(self.source, line)
+    /// Returns the page's Markdown with its generated parts.
+    pub(crate) fn markdown(self, program: &Program) -> String {
+        generated::filled_in(self.source, program)
     }
 
     /// Returns the topic that a relative link on this page leads to, unless that is not embedded.
@@ -140,8 +147,9 @@ mod tests {
 
     #[test]
     fn a_section_that_has_moved_is_found_on_its_new_page() {
-        let line = crate::commands::command_line();
-        let home = |anchor| Page::named("set-up").unwrap().home_of(anchor, &line).map(Page::topic);
+        let program = crate::commands::program();
+        let home =
+            |anchor| Page::named("set-up").unwrap().home_of(anchor, &program).map(Page::topic);
         assert_eq!(home("add-users").unwrap(), "set-up");
         assert_eq!(home("autoscale-with-keda").unwrap(), "slurm-and-kubernetes");
         assert_eq!(home("sweeps"), None, "several pages have it");

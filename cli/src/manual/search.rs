@@ -1,8 +1,6 @@
 //! Search in the sections of the manual, ranked by BM25 (Robertson and Zaragoza, 2009).
 
-use clap::Command;
-
-use super::{Page, Section};
+use super::{Page, Program, Section};
 
 /// Most sections that a search returns.
 const MATCHES_MAX: usize = 10;
@@ -36,12 +34,12 @@ struct Candidate {
 /// Returns the sections with more than half of the words of `query`, the best first.
 ///
 /// A word also finds longer ones that start with it, in any letter case.
-pub(crate) fn search(query: &str, line: &Command) -> Vec<Match> {
+pub(crate) fn search(query: &str, program: &Program) -> Vec<Match> {
     let query = words(query);
     let mut candidates = Vec::new();
     // The index only repeats the titles, and release notes would crowd out the current pages.
     for page in Page::all().skip(1).filter(|page| !page.path.starts_with("releases/")) {
-        for (index, section) in Section::all(&page.markdown(line)).iter().enumerate() {
+        for (index, section) in Section::all(&page.markdown(program)).iter().enumerate() {
             let mut found = Match { topic: page.topic(), title: page.title().to_owned() };
             if index > 0 {
                 found.topic = format!("{}#{}", found.topic, section.anchor);
@@ -96,19 +94,19 @@ fn ranked(candidates: Vec<Candidate>, words: usize) -> Vec<Match> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::command_line;
+    use crate::commands::program;
 
     #[test]
     #[ignore = "slow"]
     fn a_task_finds_its_guide_first_and_a_key_its_entry() {
-        let line = command_line();
+        let program = program();
         for (query, topic) in [
             ("sweep", "sweeps"),
             ("cancel job", "jobs#stop-or-cancel-a-job"),
             ("add machine", "set-up#add-a-gpu-machine"),
             ("lora_alpha", "recipe-keys#lora_alpha"),
         ] {
-            assert_eq!(search(query, &line)[0].topic, topic, "{query}");
+            assert_eq!(search(query, &program)[0].topic, topic, "{query}");
         }
     }
 }

@@ -23,6 +23,7 @@ mod idle_gpus;
 mod images;
 mod job;
 mod job_ending;
+mod job_line;
 mod jobs;
 mod json_reference;
 pub(crate) mod json_sections;
@@ -96,10 +97,10 @@ pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{
-    JobCard, JobHistory, add_details, first_answer, first_samples, job_line, local_run_card,
-    shown_recipe,
+    JobCard, JobHistory, add_details, first_answer, first_samples, local_run_card, shown_recipe,
 };
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
+pub(crate) use job_line::job_line;
 pub(crate) use jobs::{JobList, job_labels, keys as sweep_keys, labelled_name, score_mark, scores};
 pub(crate) use json_reference::{Section, to_json};
 pub(crate) use labels::{Labels, cut_apart, short_key};

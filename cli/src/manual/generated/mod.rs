@@ -11,19 +11,19 @@ mod metrics;
 mod routes;
 mod variables;
 
-use clap::Command;
+use super::Program;
 
 const START: &str = "<!-- generated: ";
 const END: &str = "<!-- end of the generated part; `just reference` rewrites it -->\n";
 
 /// Returns the Markdown of a part, or `None` for an unknown name.
-fn part(name: &str, line: &Command) -> Option<String> {
+fn part(name: &str, program: &Program) -> Option<String> {
     Some(match name {
-        "commands" => commands::markdown(line),
-        "variables" => variables::markdown(line),
+        "commands" => commands::markdown(&program.line),
+        "variables" => variables::markdown(&program.line),
         "keys" => keys::markdown(),
         "metrics" => metrics::markdown(),
-        "json" => json::markdown(),
+        "json" => json::markdown(program.json),
         "routes" => routes::markdown(),
         "limits" => limits::markdown(),
         _ => return None,
@@ -46,10 +46,10 @@ impl<'a> Template<'a> {
     }
 }
 
-/// Returns a page with its generated part in place. `line` is the program's command line.
-pub(super) fn filled_in(source: &str, line: &Command) -> String {
+/// Returns a page with its generated part in place.
+pub(super) fn filled_in(source: &str, program: &Program) -> String {
     let filled = Template::parse(source).and_then(|Template { before, name, after }| {
-        Some(format!("{before}{}\n{after}", part(name, line)?.trim_end()))
+        Some(format!("{before}{}\n{after}", part(name, program)?.trim_end()))
     });
     filled.unwrap_or_else(|| source.to_owned())
 }
@@ -59,14 +59,14 @@ mod tests {
     use std::{env, fs};
 
     use super::*;
-    use crate::commands::command_line;
+    use crate::commands::program;
     use crate::manual::Page;
 
     #[test]
     fn every_part_that_a_page_names_exists() {
-        let line = command_line();
+        let program = program();
         for page in Page::all() {
-            assert!(!page.markdown(&line).contains("<!--"), "{}", page.topic());
+            assert!(!page.markdown(&program).contains("<!--"), "{}", page.topic());
         }
     }
 
@@ -74,17 +74,17 @@ mod tests {
     fn the_copy_of_a_part_is_replaced() {
         let source = format!("# A\n\n{START}limits -->\n\nstale\n\n{END}\n## B\n");
         let expected = format!("# A\n\n{}\n\n## B\n", limits::markdown().trim_end());
-        assert_eq!(filled_in(&source, &Command::new("fleetune")), expected);
+        assert_eq!(filled_in(&source, &program()), expected);
     }
 
     #[test]
     fn the_committed_pages_are_current() {
-        let line = command_line();
+        let program = program();
         for page in Page::all() {
             let Some(Template { before, name, after }) = Template::parse(page.source) else {
                 continue;
             };
-            let text = part(name, &line).expect("a known part");
+            let text = part(name, &program).expect("a known part");
             let current =
                 format!("{before}{START}{name} -->\n\n{}\n\n{END}{after}", text.trim_end());
             if current != page.source {

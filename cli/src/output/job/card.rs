@@ -22,9 +22,9 @@ use crate::output::job_ending::stop_fact;
 use crate::output::phase::word_colour;
 use crate::output::text::counted;
 use crate::output::{
-    Colour, SampleDetail, Show, Style, attempts_may_overlap, history, jobs, local_time, now_ms,
-    oom_retry, phase_word, sample_lines, sanitize, sanitize_line, seconds, shown_answers, since,
-    sparkline, to_json,
+    Colour, SampleDetail, Show, Style, attempts_may_overlap, history, job_line, jobs, local_time,
+    now_ms, oom_retry, phase_word, sample_lines, sanitize, sanitize_line, seconds, shown_answers,
+    since, sparkline, to_json,
 };
 
 /// Job with the curve of its loss or reward.
@@ -470,7 +470,7 @@ impl Show for JobCard<'_> {
 
     fn json(&self) -> Value {
         let mut job = json::details(self.job);
-        json::fill(&mut job, json::job_line(&self.summary));
+        json::fill(&mut job, job_line(&self.summary));
         let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
         let samples = self.history.and_then(|history| history.samples.as_ref());
         let has_rewards = self.job.rewards.is_some() || samples.is_some();

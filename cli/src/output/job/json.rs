@@ -11,47 +11,14 @@ use fleetune_shared::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::output::{Section, iso, to_json, typed_value};
+use crate::output::job_line::JobLine;
+use crate::output::{Section, to_json, typed_value};
 
-pub(crate) const JOBS: Section = Section::of::<JobLine>("## Jobs");
 pub(crate) const DETAILS: Section =
     Section::of::<CardJson<'_>>("### Details of a job").without::<JobLine>();
 pub(crate) const ATTEMPTS: Section = Section::of::<AttemptJson<'_>>("### Attempts");
-
-/// `job list` prints a list of objects with these keys. For
-/// [another user's job](../operate/security.md#what-others-see), `private` is true, losses are
-/// `null`, `rewards` is absent, `sweep_keys`, `tags` and `note` are empty, and messages are
-/// replaced.
-#[derive(Serialize, JsonSchema)]
-struct JobLine {
-    #[serde(flatten)]
-    #[schemars(with = "JobSummary")]
-    keys: Map<String, Value>,
-    /// Time from its start to its end.
-    seconds: Option<f64>,
-}
-
-impl JobLine {
-    /// Converts either view of a job, and replaces its times in milliseconds with ISO 8601.
-    fn of(view: &impl Serialize) -> Self {
-        let Value::Object(mut keys) = to_json(view) else { unreachable!("a view is a struct") };
-        let ms = |key: &str| keys.get(key).and_then(Value::as_u64);
-        let span = ms("started_ms").zip(ms("ended_ms"));
-        for key in ["submitted", "started", "ended", "expected_start", "files_removed"] {
-            if let Some(ms) = keys.shift_remove(&format!("{key}_ms")) {
-                keys.insert(key.into(), ms.as_u64().map(iso).into());
-            }
-        }
-        Self { keys, seconds: span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0) }
-    }
-}
-
-/// Converts a job to JSON as in lists.
-pub(crate) fn job_line(job: &JobSummary) -> Value {
-    to_json(&JobLine::of(job))
-}
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
