@@ -1,5 +1,6 @@
 //! Errors of commands, with a code for scripts, a message and a hint.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -12,6 +13,8 @@ use fleetune_shared::BasicError;
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::registry::ModelNameError;
 use fleetune_shared::{FailureKind, JobRefError};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Exit status of a refused agent or a removed coordinator (`EX_CONFIG` in `sysexits.h`).
@@ -145,13 +148,31 @@ impl Failure {
     }
 }
 
+/// A command that fails prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FailureJson<'a> {
+    error: ErrorJson<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ErrorJson<'a> {
+    /// [The kind of error](#error-codes).
+    code: &'a str,
+    /// `message`, `hint`: What went wrong, and what to do or `null`.
+    ///
+    /// `refused`: For jobs that fit no GPU, a list with the `name` and
+    /// [the numbers](#why-a-job-waits) of each.
+    message: &'a str,
+    hint: Option<&'a str>,
+    #[serde(flatten)]
+    detail: BTreeMap<&'a str, &'a Value>,
+}
+
 impl Report {
     pub(crate) fn json(&self) -> Value {
-        let mut error = json!({"code": self.code, "message": self.message, "hint": self.hint});
-        if let Some(detail) = &self.detail {
-            error[detail.key] = detail.json.clone();
-        }
-        json!({"error": error})
+        let Self { code, message, hint, detail, .. } = self;
+        let detail = detail.iter().map(|it| (it.key, &it.json)).collect();
+        json!(FailureJson { error: ErrorJson { code, message, hint: hint.as_deref(), detail } })
     }
 }
 

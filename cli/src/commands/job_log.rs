@@ -9,11 +9,13 @@ use fleetune_proto::client::LogLine;
 use fleetune_proto::client::watch::{JobEvent, JobWatch};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::fleet::format_step;
-use crate::output::{Mode, Output, iso, now_ms, sanitize, sanitize_line};
+use crate::output::{Mode, Output, iso, now_ms, sanitize, sanitize_line, to_json};
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LogArgs {
@@ -123,6 +125,17 @@ struct Line {
     text: String,
 }
 
+/// `job logs` prints one object a line, for log lines and failures.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LineJson<'a> {
+    /// `job`, `attempt`: Where the line comes from.
+    job: u64,
+    attempt: u32,
+    /// `at`, `text`: Its time and its text.
+    at: String,
+    text: &'a str,
+}
+
 /// Output that holds back the last `tail` events until the log so far has been read.
 struct Printer<'a> {
     output: &'a Output,
@@ -146,7 +159,7 @@ impl Printer<'_> {
 
     fn line(&mut self, job: JobId, line: &Line) -> Result<(), Failure> {
         let Line { attempt, at_ms, text } = line;
-        let json = json!({"job": job, "attempt": attempt, "at": iso(*at_ms), "text": text});
+        let json = to_json(&LineJson { job: job.0, attempt: attempt.0, at: iso(*at_ms), text });
         self.event(sanitize(text.trim_end()), json)
     }
 

@@ -10,9 +10,11 @@ use fleetune_shared::recipe::is_task_metric;
 use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics};
+use fleetune_shared::{Device, JobId, RewardProgress, Samples, StepMetrics};
 use regex::Regex;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -21,7 +23,7 @@ use super::wait::{Awaited, wait};
 use crate::Failure;
 use crate::output::{
     JobHistory, Mode, Output, Progress, SamplePacer, Topic, attempts_may_overlap, estimated_for,
-    iso, kl_and_length, sanitize, sanitize_line,
+    iso, kl_and_length, sanitize, sanitize_line, to_json,
 };
 
 /// Output while a job runs.
@@ -80,7 +82,7 @@ async fn print_events(
                 history.push(&metrics);
                 if how == FollowMode::Everything {
                     let line = format_step(&metrics, job.as_ref().and_then(|j| j.steps_total));
-                    let json = json!({"event": "step", "job": id, "metrics": metrics});
+                    let json = to_json(&FollowedEvent::Step { job: id.0, metrics: &metrics });
                     output.event(&line, &json)?;
                 } else if let Some(text) = format_evaluation(&metrics) {
                     let step = metrics.step;
@@ -96,7 +98,8 @@ async fn print_events(
                 if how == FollowMode::Everything {
                     let text = pacer.text(&samples, output.style(), Instant::now());
                     if text.is_some() || output.mode == Mode::Json {
-                        let json = json!({"event": "samples", "job": id, "samples": samples});
+                        let json =
+                            to_json(&FollowedEvent::Samples { job: id.0, samples: &samples });
                         output.event(&text.unwrap_or_default(), &json)?;
                     }
                 }
@@ -109,10 +112,9 @@ async fn print_events(
                 }
             }
             JobEvent::Log(line) => {
-                let json = json!({
-                    "event": "log", "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
-                    "text": line.text,
-                });
+                let (attempt, at) = (line.attempt.0, iso(line.at_ms));
+                let json =
+                    to_json(&FollowedEvent::Log { job: id.0, attempt, at, text: &line.text });
                 output.event(&sanitize(&line.text), &json)?;
             }
         }
@@ -250,6 +252,38 @@ impl MultiJobWatch {
         }
         Ok(None)
     }
+}
+
+/// `submit --follow` prints one object a line.
+///
+/// `event`: `step`, `log`, `samples`, or `job` at the end.
+#[derive(Serialize, JsonSchema)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(crate) enum FollowedEvent<'a> {
+    Step {
+        /// The job's number, and in the event `job` [the whole job](#details-of-a-job).
+        job: u64,
+        /// In `step`, [the metrics of the step](#metrics-and-logs).
+        #[schemars(with = "Value")]
+        metrics: &'a StepMetrics,
+    },
+    /// `attempt`, `at`, `text`: In `log`, [a log line](#log-lines).
+    Log {
+        job: u64,
+        attempt: u32,
+        at: String,
+        text: &'a str,
+    },
+    Samples {
+        job: u64,
+        /// In `samples`, [sample completions](#sample-completions). Of generations in quick
+        /// succession, only the latest is printed.
+        #[schemars(with = "Value")]
+        samples: &'a Samples,
+    },
+    Job {
+        job: Value,
+    },
 }
 
 #[cfg(test)]

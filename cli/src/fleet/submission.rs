@@ -12,11 +12,13 @@ use fleetune_shared::{
     AnnotatedSubmission, Annotation, DryRun, JobId, JobLimit, JobPlan, JobSpec, Prospect,
     RequestId, Submission,
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::output::{Output, Refusals, Show, Style, sanitize_line};
+use crate::output::{Output, Refusals, Show, Style, sanitize_line, to_json};
 
 /// Result of a submission.
 #[derive(Default)]
@@ -225,6 +227,23 @@ impl Submitted {
     }
 }
 
+/// `submit` and `job clone` print an object for one new job, and a list for several.
+/// `job retry` prints a list, and with `--wait` the same as `job wait`.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum Started<'a> {
+    Job {
+        /// `id`, `name`: The new job.
+        id: u64,
+        name: &'a str,
+        /// From `job retry`, the job that it repeats.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retry_of: Option<u64>,
+    },
+    /// `sweep`: The name of a new sweep, which `sweep` prints in place of jobs.
+    Sweep { sweep: &'a str },
+}
+
 impl Show for Submitted {
     fn table(&self, _style: Style) -> String {
         let line =
@@ -233,7 +252,9 @@ impl Show for Submitted {
     }
 
     fn json(&self) -> Value {
-        let one = |(id, name): &(JobId, String)| json!({"id": id, "name": name});
+        let one = |(id, name): &(JobId, String)| {
+            to_json(&Started::Job { id: id.0, name, retry_of: None })
+        };
         match self.accepted.as_slice() {
             [job] => one(job),
             several => several.iter().map(one).collect(),

@@ -1,12 +1,13 @@
 //! `fleetune selftest --report`: measured beside predicted speed and memory.
 
 use fleetune_shared::ByteSize;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Colour, Field, Show, Style, Table, sanitize_line, thousands};
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Status {
     Measured,
@@ -14,8 +15,47 @@ pub(crate) enum Status {
     Failed,
 }
 
-/// The result of one case.
-#[derive(Serialize)]
+/// `cases` has an object for each case.
+///
+/// `context_bytes_estimated` covers the context and up to 320 MiB for gaps between tensors, which
+/// `memory_bytes_allocated` includes.
+/// The process therefore really holds `memory_bytes_allocated` and `context_bytes`; the verdict
+/// does not compare that sum with the estimate.
+/// The predictions come from the clocks of the tested GPU, and are
+/// [more optimistic than those of the manual](../../bench/reports/gpu-speed.md).
+///
+/// `case`, `status`, `reason`: The case, whether it was `measured`, `skipped` or `failed`, and why.
+/// Only a measured case has the other keys.
+///
+/// `tokens`, `seconds`: The tokens of a step or pass, and the time of each timed one.
+///
+/// `tokens_per_second`, `tokens_per_second_predicted`, `scale`: The speed by the median, and the
+/// prediction. Both are divided by `scale`, which is 6 for a sixth of a model; its memory is not
+/// scaled.
+///
+/// `launches`, `waits`, `bytes_up`, `bytes_down`, `kernels`: The counts of one more step or pass.
+/// Each kernel has `seconds` from CUDA events and `seconds_predicted`.
+///
+/// `memory_bytes_peak`, `memory_bytes_estimated`: Both include `context_bytes_estimated`. A peer's
+/// peak is what PyTorch reserved.
+///
+/// `memory_bytes_allocated`, `memory_bytes_used`: The memory that this process took from the
+/// driver, and the memory in use on the whole GPU.
+///
+/// `banned_kernels`: The kernels that failed a check, with the reasons.
+///
+/// `rows`, `loss_first`, `loss_last`, `seconds_to_first_step`, `log`: The figures and the log of a
+/// training.
+///
+/// `int8_speedup`, `int8_pays`: In `train/MODEL/int8`, its speed divided by that of `train/MODEL`,
+/// and whether that is at least 1.1, or `null` with `--quick`. The case is skipped where
+/// `int8_matmul` has no effect.
+///
+/// `launch_seconds`, `launch_seconds_host`, `wait_seconds`, `memory_bytes_per_second`, `products`:
+/// The figures of the case `costs`.
+///
+/// `device`, `gradient_checkpointing`, `versions`: The setup of a peer, which is TRL or Unsloth.
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Outcome {
     pub(crate) case: String,
     /// Whether Fleetune ran it. Another program's failure does not fail the report.

@@ -13,7 +13,9 @@ use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, InputSlot,
     RewardModelName,
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::hub_model::ModelSource;
 use super::packed_rows::packed_rows;
@@ -37,6 +39,17 @@ pub(crate) struct InputFile {
     pub(crate) bytes: ByteSize,
     /// Unless it is the disk, nothing is at `path`.
     pub(crate) origin: Origin,
+}
+
+/// Input file in the JSON of a dry run.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ListedFile {
+    /// `role`, `path`, `bytes`, `from_hub`: Each input file, and whether it comes from the hub.
+    #[schemars(with = "Value")]
+    role: InputRole,
+    path: String,
+    bytes: u64,
+    from_hub: bool,
 }
 
 impl InputFile {
@@ -179,9 +192,9 @@ impl InputFile {
     }
 
     /// Returns the file as a dry run lists it.
-    pub(crate) fn json(&self) -> Value {
+    pub(crate) fn listed(&self) -> ListedFile {
         let from_hub = matches!(self.origin, Origin::Hub(_));
-        json!({"role": self.role, "path": self.place(), "bytes": self.bytes, "from_hub": from_hub})
+        ListedFile { role: self.role, path: self.place(), bytes: self.bytes.0, from_hub }
     }
 
     /// Returns where the file is now, for a user.

@@ -54,7 +54,7 @@ pub(crate) use earlier_stages::EarlierStages;
 pub(crate) use encoders::{encoder_inputs, fetch_encoders, memory_of_encoders};
 pub(crate) use folders::{absolute_name, cache_folder, cache_root, keep_caches_in};
 pub(crate) use hub_model::{ModelSource, size_of_model};
-pub(crate) use inputs::{InputFile, Origin, python_project};
+pub(crate) use inputs::{InputFile, ListedFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use kept_length::KeptLength;
 pub(crate) use listings::Listings;

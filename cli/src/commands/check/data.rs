@@ -23,16 +23,19 @@ use fleetune_train::preflight::training::unlogged_warnings;
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
 use fleetune_train::reward_check::outcomes::{add_check_warning, outcomes_of};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use super::preview::Shown;
-use super::reward_check;
+use super::preview::{RowJson, Shown};
+use super::reward_check::{self, RewardCheckJson};
 use super::tools::ToolTrial;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{
     Colour, ImageSummary, Mode, Output, Show, Style, Topic, sanitize, sanitize_line, shortened,
+    to_json,
 };
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, served_models};
 
@@ -346,6 +349,58 @@ impl Report {
     }
 }
 
+/// `data check` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DataJson<'a> {
+    /// The `rows` that are kept, `dropped` and `truncated`, their `tokens`, the `supervised` ones,
+    /// and the `longest` row.
+    #[schemars(with = "Value")]
+    stats: DataStats,
+    /// `training_stats`, `held_out_stats`: The counts of the training set and the validation set
+    /// alone. Both are null if a row is unusable, and the second also if no row is held out.
+    ///
+    /// `training_stats.rows`, `training_stats.tokens`, `training_stats.supervised`,
+    /// `training_stats.longest`: As in `stats`. `held_out_stats` has the same keys.
+    training_stats: Option<Part>,
+    held_out_stats: Option<Part>,
+    /// `tokens_median`, `tokens_95_percent`, `tokens_longest`, `max_length`: The lengths of the
+    /// rows, and the recipe's limit.
+    tokens_median: usize,
+    tokens_95_percent: usize,
+    tokens_longest: usize,
+    max_length: usize,
+    /// `notes`, `problems`: What the check has found.
+    notes: Vec<String>,
+    problems: &'a [String],
+    rows: Vec<RowJson>,
+    #[serde(flatten)]
+    prompts: Option<PromptsJson<'a>>,
+    /// Only with images, [their numbers and sizes](#images-of-a-dataset).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    images: Option<Value>,
+    /// Only with `scorers`, the same check of those on validation rows. It has no sum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scorer_check: Option<RewardCheckJson<'a>>,
+}
+
+/// Counts of one set. Rows are dropped and truncated before they are split, so only the whole has
+/// those counts.
+#[derive(Serialize, JsonSchema)]
+struct Part {
+    rows: u64,
+    tokens: u64,
+    supervised: u64,
+    longest: usize,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PromptsJson<'a> {
+    /// `max_prompt_length`, `reward_check`: Only for a task that generates completions, the limit
+    /// of a prompt and [the check of its rewards](#reward-check).
+    max_prompt_length: usize,
+    reward_check: Option<RewardCheckJson<'a>>,
+}
+
 impl Show for Report {
     fn table(&self, style: Style) -> String {
         let stats = &self.stats;
@@ -379,31 +434,30 @@ impl Show for Report {
     }
 
     fn json(&self) -> Value {
-        // Rows are dropped and truncated before they are split, so only the whole has those counts.
-        let part = |DataStats { rows, tokens, supervised, longest, .. }: &DataStats| json!({ "rows": rows, "tokens": tokens, "supervised": supervised, "longest": longest });
-        let mut report = json!({
-            "stats": self.stats,
-            "training_stats": self.training.as_ref().map(part),
-            "held_out_stats": self.held_out.as_ref().map(part),
-            "tokens_median": self.quantile(0.5),
-            "tokens_95_percent": self.quantile(0.95),
-            "tokens_longest": self.quantile(1.0),
-            "max_length": self.max_length,
-            "notes": self.rows.preview.notes.iter().map(|note| sanitize(note)).collect::<Vec<_>>(),
-            "problems": self.problems,
-            "rows": self.rows.json(),
-        });
-        if let Some(limit) = self.max_prompt_length {
-            report["max_prompt_length"] = limit.into();
-            report["reward_check"] = self.rewards.as_ref().map(reward_check::json).into();
-        }
-        if let Some(images) = &self.images {
-            report["images"] = images.json();
-        }
-        if let Some(check) = &self.scorers {
-            report["scorer_check"] = reward_check::json(check);
-        }
-        report
+        let part = |DataStats { rows, tokens, supervised, longest, .. }| Part {
+            rows,
+            tokens,
+            supervised,
+            longest,
+        };
+        to_json(&DataJson {
+            stats: self.stats,
+            training_stats: self.training.map(part),
+            held_out_stats: self.held_out.map(part),
+            tokens_median: self.quantile(0.5),
+            tokens_95_percent: self.quantile(0.95),
+            tokens_longest: self.quantile(1.0),
+            max_length: self.max_length,
+            notes: self.rows.preview.notes.iter().map(|note| sanitize(note)).collect(),
+            problems: &self.problems,
+            rows: self.rows.json_rows(),
+            prompts: self.max_prompt_length.map(|max_prompt_length| PromptsJson {
+                max_prompt_length,
+                reward_check: self.rewards.as_ref().map(RewardCheckJson::of),
+            }),
+            images: self.images.as_ref().map(ImageSummary::json),
+            scorer_check: self.scorers.as_ref().map(RewardCheckJson::of),
+        })
     }
 
     fn quiet(&self) -> String {

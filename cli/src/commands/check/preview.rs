@@ -7,11 +7,13 @@ use fleetune_data::{Preview, RowPreview, Segment};
 use fleetune_model::spec_of;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Device, Recipe};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Colour, Mode, Show, Style, sanitize, sanitize_line};
+use crate::output::{Colour, Mode, Show, Style, sanitize, sanitize_line, to_json};
 use crate::recipe::{ResolvedRecipe, start_tools};
 
 /// Shows the first rows and marks the text that is trained on.
@@ -60,6 +62,18 @@ impl Shown {
         all.into_iter()
     }
 
+    pub(super) fn json_rows(&self) -> Vec<RowJson> {
+        let segment =
+            |it: &Segment| SegmentJson { text: it.text.clone(), supervised: it.supervised };
+        let row = |(_, sequence, row): (String, usize, &RowPreview)| RowJson {
+            sequence,
+            tokens: row.tokens,
+            supervised_tokens: row.supervised,
+            segments: row.segments.iter().map(segment).collect(),
+        };
+        self.rows().map(row).collect()
+    }
+
     /// Returns whether there are rows and none has a label.
     fn are_prompts(&self) -> bool {
         !self.preview.sequences.is_empty() && self.rows().all(|(.., row)| row.supervised == 0)
@@ -68,6 +82,23 @@ impl Shown {
     fn packed(&self) -> bool {
         self.may_pack && self.preview.sequences.iter().any(|rows| rows.len() > 1)
     }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RowJson {
+    /// `sequence`, `tokens`, `supervised_tokens`: Each sequence of the previewed rows, with its
+    /// tokens and those that are trained on.
+    sequence: usize,
+    tokens: usize,
+    supervised_tokens: usize,
+    segments: Vec<SegmentJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct SegmentJson {
+    /// `text`, `supervised`: Its text in pieces, and whether each is trained on.
+    text: String,
+    supervised: bool,
 }
 
 impl Show for Shown {
@@ -100,16 +131,7 @@ impl Show for Shown {
     }
 
     fn json(&self) -> Value {
-        let segment = |s: &Segment| json!({"text": s.text, "supervised": s.supervised});
-        let row = |(_, sequence, row): (String, usize, &RowPreview)| {
-            json!({
-                "sequence": sequence,
-                "tokens": row.tokens,
-                "supervised_tokens": row.supervised,
-                "segments": row.segments.iter().map(segment).collect::<Vec<_>>(),
-            })
-        };
-        self.rows().map(row).collect()
+        to_json(&self.json_rows())
     }
 
     fn quiet(&self) -> String {

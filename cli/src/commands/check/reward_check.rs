@@ -4,7 +4,9 @@ use fleetune_shared::Notice;
 use fleetune_shared::recipe::settings::scorer::ScorerRole;
 use fleetune_train::reward_check::outcomes::outcomes_of;
 use fleetune_train::reward_check::{MadeUp, Outcome, RewardCheck};
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use crate::output::{Colour, Field, Style, Table, sanitize_line, shortened};
 
@@ -55,34 +57,67 @@ fn untried<'a>(outcomes: impl Iterator<Item = (&'a str, &'a Outcome)>) -> Option
     Some(format!("rewards that this check does not try on made-up answers: `{names}`"))
 }
 
-/// Returns the rewards, the answers with their scores, and the warnings.
-pub(super) fn json(check: &RewardCheck) -> Value {
-    let rewards = outcomes_of(check).iter().map(|(reward, outcome)| {
-        let (state, error) = match outcome {
-            Outcome::NotTried => ("not_tried", None),
-            Outcome::Scored { .. } => ("scored", None),
-            Outcome::Failed(cause) => ("failed", Some(cause)),
-        };
-        json!({"name": reward.name, "weight": reward.weight, "state": state, "error": error})
-    });
-    let answers = check.answers.iter().enumerate().map(|(i, (row, answer))| {
-        let scores = outcomes_of(check).iter().filter_map(|(reward, outcome)| match outcome {
-            Outcome::Scored { scores, .. } => Some((reward.name.clone(), scores[i].into())),
-            _ => None,
+/// `reward_check` has the scores that the recipe's rewards give to an empty completion, a sentence
+/// and the reference answer of each of the first prompts.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RewardCheckJson<'a> {
+    rewards: Vec<RewardJson<'a>>,
+    answers: Vec<AnswerJson<'a>>,
+    /// What the scores suggest is wrong, and what differs in a job's sandbox.
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RewardJson<'a> {
+    /// `name`, `weight`: Each reward of the recipe.
+    name: &'a str,
+    weight: f64,
+    /// `state`, `error`: `scored`, `not_tried` or `failed`, and the cause of a failure.
+    state: &'a str,
+    error: Option<&'a str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AnswerJson<'a> {
+    /// `row`, `completion`, `column`: Each tried completion with its row, and the column that a
+    /// reference answer comes from.
+    row: usize,
+    completion: &'a str,
+    column: Option<&'a str>,
+    /// `rewards`, `reward`: Its score by each reward, and the weighted sum.
+    rewards: Map<String, Value>,
+    reward: Option<f64>,
+}
+
+impl<'a> RewardCheckJson<'a> {
+    pub(super) fn of(check: &'a RewardCheck) -> Self {
+        let rewards = outcomes_of(check).iter().map(|(reward, outcome)| {
+            let (state, error) = match outcome {
+                Outcome::NotTried => ("not_tried", None),
+                Outcome::Scored { .. } => ("scored", None),
+                Outcome::Failed(cause) => ("failed", Some(cause.as_str())),
+            };
+            RewardJson { name: &reward.name, weight: reward.weight, state, error }
         });
-        json!({
-            "row": row,
-            "completion": answer.input.completion,
-            "column": answer.column,
-            "rewards": scores.collect::<Map<_, _>>(),
-            "reward": sum(check, i),
-        })
-    });
-    json!({
-        "rewards": rewards.collect::<Vec<_>>(),
-        "answers": answers.collect::<Vec<_>>(),
-        "warnings": check.warnings().collect::<Vec<_>>(),
-    })
+        let answers = check.answers.iter().enumerate().map(|(i, (row, answer))| {
+            let scores = outcomes_of(check).iter().filter_map(|(reward, outcome)| match outcome {
+                Outcome::Scored { scores, .. } => Some((reward.name.clone(), scores[i].into())),
+                _ => None,
+            });
+            AnswerJson {
+                row: *row,
+                completion: &answer.input.completion,
+                column: answer.column.as_deref(),
+                rewards: scores.collect(),
+                reward: sum(check, i),
+            }
+        });
+        Self {
+            rewards: rewards.collect(),
+            answers: answers.collect(),
+            warnings: check.warnings().collect(),
+        }
+    }
 }
 
 fn number(score: Option<f64>) -> Field {

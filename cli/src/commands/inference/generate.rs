@@ -1,7 +1,7 @@
 //! `fleetune generate`.
 
 mod out_file;
-mod rows;
+pub(crate) mod rows;
 mod table;
 
 use std::path::{Path, PathBuf};

@@ -15,13 +15,13 @@ use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
-use serde_json::json;
 
 use super::agent_history::{ListHours, ShowAgent};
 use super::allowed_rewards::AllowedRewardArgs;
 use super::owner::OwnerArgs;
 use crate::Failure;
 use crate::commands::account::agents::Agents;
+use crate::commands::one_key::OneKey;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::duration::positive_duration;
 use crate::context::{Context, block_on, block_on_one_thread};
@@ -29,7 +29,7 @@ use crate::failure::REFUSED;
 use crate::fleet::{
     FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
 };
-use crate::output::ChangedAgents;
+use crate::output::{ChangedAgents, to_json};
 
 /// Offer this machine's GPU to a fleet; list, show, pause, drain or remove agents.
 ///
@@ -309,11 +309,9 @@ impl Agent {
                         let text = format!(
                             "removed agent {name}; if it comes back, it joins as a new one"
                         );
-                        return context.output.result(
-                            &text,
-                            name.as_str(),
-                            || json!({"agent": name}),
-                        );
+                        return context.output.result(&text, name.as_str(), || {
+                            to_json(&OneKey::Agent { agent: name.to_string() })
+                        });
                     }
                 };
                 context.output.show(&ChangedAgents(agents))

@@ -8,11 +8,13 @@ use fleetune_coordinator::{
     RecoverReport, RestoreOptions, back_up, recover_with, restore, restore_isolated, verify_backup,
 };
 use fleetune_shared::{JobId, Notice};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::Progress;
+use crate::output::{Progress, to_json};
 
 /// Highest number for the next job. It is far below JavaScript's largest safe integer.
 const NEXT_JOB_MAX: u64 = 1_000_000_000_000;
@@ -127,16 +129,9 @@ impl Backup {
                 "\ndamaged files of the earlier backup, now replaced or unneeded: {damaged}"
             );
         }
-        let json = json!({
-            "folder": folder,
-            "taken_ms": taken_ms,
-            "jobs": jobs,
-            "files": files,
-            "bytes": bytes,
-            "bytes_copied": bytes_copied,
-            "damaged": damaged,
-            "missing": missing_json(&missing),
-        });
+        let (bytes, bytes_copied) = (bytes.0, bytes_copied.0);
+        let json = Totals::Written { folder, taken_ms, jobs, files, bytes, bytes_copied, damaged }
+            .json(&missing);
         if missing.files.is_empty() {
             return output.event(&text, &json);
         }
@@ -156,13 +151,7 @@ impl Verify {
         let BackupSummary { taken_ms, jobs, bytes, missing, .. } = summary.map_err(to_failure)?;
         let folder = self.backup.display().to_string();
         let text = format!("{folder} has {jobs} jobs as of {}, with {bytes}", date(taken_ms));
-        let json = json!({
-            "folder": folder,
-            "taken_ms": taken_ms,
-            "jobs": jobs,
-            "bytes": bytes,
-            "missing": missing_json(&missing),
-        });
+        let json = Totals::Verified { folder, taken_ms, jobs, bytes: bytes.0 }.json(&missing);
         if missing.files.is_empty() {
             return context.output.event(&format!("{text}; every file is whole"), &json);
         }
@@ -198,7 +187,7 @@ impl Recover {
              the next job gets the number {next_job}, and the next backup needs a new folder\n\
              {advice}"
         );
-        let json = json!({"jobs": jobs, "removed": removed, "next_job": next_job, "missing": missing_json(&missing)});
+        let json = Totals::Recovered { jobs, removed, next_job: next_job.0 }.json(&missing);
         context.output.event(&text, &json)
     }
 }
@@ -234,13 +223,8 @@ impl Restore {
             date(report.taken_ms),
             report.next_job,
         );
-        let json = json!({
-            "folder": folder,
-            "taken_ms": report.taken_ms,
-            "jobs": report.jobs,
-            "next_job": report.next_job,
-            "missing": missing_json(&report.missing),
-        });
+        let (taken_ms, jobs, next_job) = (report.taken_ms, report.jobs, report.next_job.0);
+        let json = Totals::Restored { folder, taken_ms, jobs, next_job }.json(&report.missing);
         context.output.event(&text, &json)
     }
 }
@@ -249,8 +233,70 @@ fn date(at_ms: u64) -> jiff::Timestamp {
     jiff::Timestamp::from_second((at_ms / 1000) as i64).unwrap_or_default()
 }
 
-fn missing_json(missing: &MissingFiles) -> Value {
-    json!({"files": missing.files, "jobs": missing.jobs})
+/// `coordinator backup`, `verify`, `restore` and `recover` each print one object.
+/// If a file is missing, `backup` and `verify` print the error `corrupt`, with these keys under
+/// `backup`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BackupJson<'a> {
+    #[serde(flatten)]
+    totals: Totals,
+    missing: MissingJson<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Totals {
+    Written {
+        /// `folder`, `taken_ms`: The written or verified folder, and the time of the fleet's state.
+        /// `recover` has neither.
+        folder: String,
+        taken_ms: u64,
+        /// The number of jobs.
+        jobs: u64,
+        /// `files`, `bytes_copied`: From `backup`, the number of its files, and the bytes that this
+        /// run has transferred.
+        files: usize,
+        /// From `backup`, the size of its content, and from `verify` the size of the files that a
+        /// restore writes.
+        bytes: u64,
+        bytes_copied: u64,
+        /// From `backup`, the number of damaged files that `--verify` found in the earlier backup.
+        damaged: usize,
+    },
+    Verified {
+        folder: String,
+        taken_ms: u64,
+        jobs: usize,
+        bytes: u64,
+    },
+    Recovered {
+        jobs: usize,
+        /// From `recover`, the addresses of the removed members.
+        removed: Vec<String>,
+        /// From `restore` and `recover`, the number of the next job.
+        next_job: u64,
+    },
+    Restored {
+        folder: String,
+        taken_ms: u64,
+        jobs: usize,
+        next_job: u64,
+    },
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MissingJson<'a> {
+    /// `files`, `jobs`: A description of each lost or skipped file, and the jobs that they belong
+    /// to. For `recover`, these are the files that the survivor lacks.
+    files: &'a [String],
+    jobs: Vec<u64>,
+}
+
+impl Totals {
+    fn json(self, missing: &MissingFiles) -> Value {
+        let jobs = missing.jobs.iter().map(|job| job.0).collect();
+        to_json(&BackupJson { totals: self, missing: MissingJson { files: &missing.files, jobs } })
+    }
 }
 
 fn to_failure(error: BackupError) -> Failure {

@@ -15,11 +15,12 @@ use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
 use fleetune_system::machine::require_linux;
-use serde_json::json;
+use serde_json::Map;
 
 use super::backup::{Backup, Recover, Restore, Verify};
 use super::members;
 use crate::Failure;
+use crate::commands::one_key::OneKey;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::disk::DiskArgs;
 use crate::commands::options::duration::positive_duration;
@@ -30,7 +31,7 @@ use crate::fleet::{
     FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_logging, init_service,
     shutdown_signal,
 };
-use crate::output::{Output, StoredTable, Table};
+use crate::output::{Output, StoredTable, Table, to_json};
 
 /// Run a coordinator.
 ///
@@ -333,7 +334,7 @@ impl Action {
             Self::Gc => block_on_to_the_end(async {
                 let removed = context.client()?.collect_garbage().await?;
                 let text = format!("removed {removed} files that no job refers to");
-                context.output.event(&text, &json!({"removed": removed}))
+                context.output.event(&text, &to_json(&OneKey::RemovedFiles { removed }))
             }),
             Self::Scrub => block_on(super::scrub::run(context)),
             Self::Backup(backup) => block_on(backup.run(context)),
@@ -419,12 +420,12 @@ fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
             .hint("--data-dir names the folder of the coordinator; --by-user asks a running fleet")
     })?;
     let mut table = Table::new(output.style(), &["folder", ">size", "contents"]);
-    let mut json = json!({});
+    let mut sizes = Map::new();
     let mut total = 0;
     for (name, what) in PARTS {
         let bytes = ByteSize(bytes_in(&folder.join(name)));
         table.row([name.into(), bytes.to_string().into(), what.into()]);
-        json[name] = json!(bytes);
+        sizes.insert(name.into(), bytes.0.into());
         total += bytes.0;
     }
     let text = format!(
@@ -434,5 +435,5 @@ fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
         folder.display(),
         table.text("")
     );
-    output.result(&text, &total.to_string(), || json)
+    output.result(&text, &total.to_string(), || sizes.into())
 }

@@ -3,11 +3,14 @@
 use fleetune_proto::client::host_and_port;
 use fleetune_proto::health::FleetHealth;
 use fleetune_proto::members::{MemberRole, MemberView, MembersView};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
+use crate::commands::one_key::OneKey;
 use crate::context::Context;
-use crate::output::{Show, Style, Table};
+use crate::output::{Show, Style, Table, to_json};
 
 pub(crate) async fn list(context: &Context) -> Result<(), Failure> {
     context.output.show(&MemberList(context.client()?.health().await?))
@@ -21,7 +24,7 @@ pub(crate) async fn remove(context: &Context, member: &str) -> Result<(), Failur
     let text = format!(
         "removed {id} at {address}; delete its data folder, which has the fleet's data and key"
     );
-    context.output.event(&text, &json!({"removed": id}))
+    context.output.event(&text, &to_json(&OneKey::RemovedMember { removed: id.to_string() }))
 }
 
 pub(crate) async fn transfer(context: &Context, member: Option<&str>) -> Result<(), Failure> {
@@ -35,7 +38,8 @@ pub(crate) async fn transfer(context: &Context, member: Option<&str>) -> Result<
         })?,
     };
     client.transfer_leadership(*id).await?;
-    context.output.event(&format!("{id} at {address} leads"), &json!({"leader": id}))
+    let json = to_json(&OneKey::Leader { leader: id.to_string() });
+    context.output.event(&format!("{id} at {address} leads"), &json)
 }
 
 /// Returns the member with this address, host or beginning of its id.
@@ -88,7 +92,28 @@ pub(super) fn resilience(fleet: &FleetHealth) -> String {
     }
 }
 
-struct MemberList(FleetHealth);
+/// `coordinator members` prints one object.
+///
+/// `cluster`: The id of the cluster.
+///
+/// `blobs_under_replicated`: The number of files that lack a copy.
+///
+/// `members.id`, `members.address`, `members.version`, `members.reachable`: Each coordinator.
+///
+/// `members.role`: `leader`, `follower` or `learner`.
+///
+/// `members.lag`, `members.blobs_missing`, `members.disk_bytes_free`, `members.clock_ahead_ms`: The
+/// log entries and the files that it lacks, its free disk space, and the lead of its clock. Each
+/// may be `null`.
+///
+/// `members.problems.kind`, `members.problems.message`, `members.problems.disables`: Each of
+/// [its problems](../operate/high-availability.md#problems-of-a-coordinator), and whether that
+/// keeps it from leading. The kinds are `silent`, `disk`, `clock`, `behind`, `version`, `forked`
+/// and `filling`.
+///
+/// `members.problem`: The problem that disables it, or `null`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MemberList(#[schemars(with = "Value")] FleetHealth);
 
 impl MemberList {
     fn summary(&self) -> String {
@@ -133,7 +158,7 @@ impl Show for MemberList {
     }
 
     fn json(&self) -> Value {
-        json!(self.0)
+        to_json(self)
     }
 
     fn quiet(&self) -> String {

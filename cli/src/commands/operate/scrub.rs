@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::ScrubProgress;
 use fleetune_shared::{ByteSize, JobId, job_ranges};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::{Progress, Show, Style, Table};
+use crate::output::{Progress, Show, Style, Table, to_json};
 
 pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     let mut progress = Progress::bytes(&context.output, "verifying");
@@ -63,6 +65,26 @@ impl Scrubbed {
     }
 }
 
+/// `coordinator scrub` prints a list of coordinators.
+/// An error has that list as `members`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ScrubbedMember<'a> {
+    /// `id`, `address`: The coordinator.
+    id: String,
+    address: &'a str,
+    /// `blobs`, `bytes_verified`: The number and size of the files that it has checked.
+    blobs: u64,
+    bytes_verified: u64,
+    /// `damaged`, `missing`: The number of damaged files, and of those that are missing after the
+    /// repair.
+    damaged: u64,
+    missing: u64,
+    /// The first 100 jobs that are affected.
+    jobs_affected: &'a [u64],
+    /// Why some files were not verified, or `null`.
+    problem: Option<&'a str>,
+}
+
 impl Show for Scrubbed {
     fn table(&self, style: Style) -> String {
         let columns = ["id", "address", ">files", ">verified", ">damaged", ">missing"];
@@ -83,19 +105,17 @@ impl Show for Scrubbed {
     }
 
     fn json(&self) -> Value {
-        let member = |it: &ScrubProgress| {
-            json!({
-                "id": MemberId(it.member),
-                "address": it.address,
-                "blobs": it.blobs,
-                "bytes_verified": it.bytes_verified,
-                "damaged": it.damaged,
-                "missing": it.missing,
-                "jobs_affected": it.jobs_affected,
-                "problem": it.problem,
-            })
-        };
-        self.0.iter().map(member).collect()
+        let members = self.0.iter().map(|it| ScrubbedMember {
+            id: MemberId(it.member).to_string(),
+            address: &it.address,
+            blobs: it.blobs,
+            bytes_verified: it.bytes_verified,
+            damaged: it.damaged,
+            missing: it.missing,
+            jobs_affected: &it.jobs_affected,
+            problem: it.problem.as_deref(),
+        });
+        to_json(&Vec::from_iter(members))
     }
 
     fn quiet(&self) -> String {

@@ -10,12 +10,14 @@ use fleetune_proto::client::{Identities, host_and_port};
 use fleetune_proto::tls::Token as Secret;
 use fleetune_shared::{AgentName, Role, UserName};
 use nix::ifaddrs::getifaddrs;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::duration::positive_duration;
 use crate::context::Context;
-use crate::output::{Show, Style, Table, seconds};
+use crate::output::{Show, Style, Table, seconds, to_json};
 
 /// Admit users and agents to a fleet, or revoke their access.
 ///
@@ -111,7 +113,9 @@ impl Token {
                 if let Some(name) = &agent {
                     client.revoke_agent(name).await?;
                 }
-                context.output.done("access revoked", json!({"user": user, "agent": agent}))
+                let (user, agent) = (user.map(|it| it.to_string()), agent.map(|it| it.to_string()));
+                let json = to_json(&TokenJson::Revoked { user, agent });
+                context.output.done("access revoked", json)
             }
         }
     }
@@ -178,9 +182,28 @@ async fn show_token(
     let token = token.to_string();
     let line =
         format!("fleetune {command} {} --token {token}", addresses_for_others(client).await?);
-    let seconds = valid.map(|valid| valid.as_secs());
-    let json = || json!({"token": token, "command": line, "valid_seconds": seconds});
+    let valid_seconds = valid.map(|valid| valid.as_secs());
+    let json = || to_json(&TokenJson::Created { token: &token, command: &line, valid_seconds });
     context.output.result(&line, &token, json)
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum TokenJson<'a> {
+    /// `token`, `command`, `valid_seconds`: From `token create`, the token, the command that uses
+    /// it, and how long it is valid.
+    Created { token: &'a str, command: &'a str, valid_seconds: Option<u64> },
+    /// `users.name`, `users.role`, `agents`: From `token list`, who has access.
+    Listed { users: Vec<UserJson>, agents: Vec<String> },
+    /// `user`, `agent`: From `token revoke`, who has lost access. One of the two is `null`.
+    Revoked { user: Option<String>, agent: Option<String> },
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct UserJson {
+    name: String,
+    #[schemars(with = "Value")]
+    role: Role,
 }
 
 struct IdentityList(Identities);
@@ -198,11 +221,11 @@ impl Show for IdentityList {
     }
 
     fn json(&self) -> Value {
-        let user = |(name, role): &(UserName, Role)| json!({"name": name, "role": role});
-        json!({
-            "users": self.0.users.iter().map(user).collect::<Vec<_>>(),
-            "agents": self.0.agents,
-        })
+        let user =
+            |(name, role): &(UserName, Role)| UserJson { name: name.to_string(), role: *role };
+        let users = self.0.users.iter().map(user).collect();
+        let agents = self.0.agents.iter().map(ToString::to_string).collect();
+        to_json(&TokenJson::Listed { users, agents })
     }
 
     fn quiet(&self) -> String {

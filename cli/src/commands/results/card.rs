@@ -5,12 +5,12 @@ use std::path::Path;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use fleetune_card::{ModelCard, Source};
-use serde_json::json;
 
 use crate::Failure;
+use crate::commands::one_key::OneKey;
 use crate::context::Context;
 use crate::model_card::{card_of_job, card_of_version, read_card, rename_base, save_card};
-use crate::output::sanitize;
+use crate::output::{sanitize, to_json};
 use crate::recipe::{result_in, version_in};
 
 /// Print the model card of a result, or give its base a public name.
@@ -71,7 +71,7 @@ impl Card {
         };
         let markdown = card.markdown();
         let text = sanitize(markdown.trim_end());
-        context.output.result(&text, &text, || json!({"card": markdown}))
+        context.output.result(&text, &text, || to_json(&OneKey::Card { card: markdown }))
     }
 
     fn of_folder(&self, context: &Context) -> Result<ModelCard, Failure> {

@@ -6,13 +6,13 @@ use clap::Args;
 use fleetune_convert::merge::{
     Combination, CombineMethod, CombineOrder, MajoritySign, combine_adapters,
 };
-use serde_json::json;
 
+use super::merge::Merged;
 use crate::Failure;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::seconds;
+use crate::output::{seconds, to_json};
 use crate::recipe::{card_of_adapter, fetch_adapter};
 
 #[derive(Debug, Args)]
@@ -110,6 +110,8 @@ impl Combine {
             seconds(summary.seconds),
             summary.relative_change
         );
-        context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
+        context.output.wrote(&order.out, &text, || {
+            to_json(&Merged { path: &order.out, summary, change: None })
+        })
     }
 }

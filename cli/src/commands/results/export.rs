@@ -10,13 +10,15 @@ use fleetune_convert::export::{
     ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
 };
 use fleetune_convert::merge::origin::is_merged_adapter;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::overwrite::{FileOutput, OverwriteArgs};
 use crate::context::Context;
-use crate::output::{Show, Style, sanitize_line};
+use crate::output::{Show, Style, sanitize_line, to_json};
 use crate::recipe::{NamedWeights, local_path};
 
 /// Write a model or an adapter as a GGUF file.
@@ -197,31 +199,55 @@ impl Export {
     }
 }
 
-/// Result of an export.
-struct Exported {
+/// `export` prints one object.
+///
+/// `path`, `kind`, `architecture`, `tensors`, `bytes`, `warnings`: The written file.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Exported {
+    #[serde(flatten)]
+    #[schemars(with = "Value")]
     summary: ExportSummary,
+    /// The written Modelfile, or `null`.
     modelfile: Option<PathBuf>,
-    tower: Tower,
+    #[serde(flatten)]
     change: Change,
+    #[serde(flatten)]
+    tower: Tower,
 }
 
 /// Outcome of measuring what the file keeps of an adapter's change.
+#[derive(Serialize, JsonSchema)]
 enum Change {
-    /// The model is no merge of an adapter.
-    Absent,
-    /// The reason why it is unknown.
+    /// `change`: For an adapter or a merged one, the share of its change that is `kept`, and the
+    /// `noise`.
+    #[serde(rename = "change")]
+    Measured(#[schemars(with = "Value")] KeptChange),
+    /// `change_not_measured`: In place of `change`, the reason why it is unknown.
+    #[serde(rename = "change_not_measured")]
     NotMeasured(String),
-    Measured(KeptChange),
+    /// The model is no merge of an adapter.
+    #[serde(untagged)]
+    Absent,
 }
 
 /// Outcome of the export for a model's vision tower.
+#[derive(Serialize, JsonSchema)]
 enum Tower {
-    /// There is none, or it is not wanted.
-    Absent,
-    /// The reason why it has no mmproj.
+    /// `mmproj`: For a model with a vision tower, the same keys for the second file, and
+    /// llama.cpp's `flags` for the sizes of images.
+    #[serde(rename = "mmproj")]
+    Written {
+        #[serde(flatten)]
+        #[schemars(with = "Value")]
+        summary: ExportSummary,
+        flags: Vec<String>,
+    },
+    /// `mmproj_left_out`: In place of `mmproj`, the reason why there is no such file.
+    #[serde(rename = "mmproj_left_out")]
     LeftOut(String),
-    /// Its mmproj, and llama.cpp's flags for the sizes of images.
-    Written { summary: ExportSummary, flags: Vec<String> },
+    /// There is none, or it is not wanted.
+    #[serde(untagged)]
+    Absent,
 }
 
 fn line_of(summary: &ExportSummary) -> String {
@@ -254,22 +280,7 @@ impl Show for Exported {
     }
 
     fn json(&self) -> Value {
-        let mut json = json!(self.summary);
-        json["modelfile"] = json!(self.modelfile);
-        match &self.change {
-            Change::Absent => {}
-            Change::NotMeasured(why) => json["change_not_measured"] = json!(why),
-            Change::Measured(change) => json["change"] = json!(change),
-        }
-        match &self.tower {
-            Tower::Absent => {}
-            Tower::LeftOut(why) => json["mmproj_left_out"] = json!(why),
-            Tower::Written { summary, flags } => {
-                json["mmproj"] = json!(summary);
-                json["mmproj"]["flags"] = json!(flags);
-            }
-        }
-        json
+        to_json(self)
     }
 
     fn quiet(&self) -> String {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
 use fleetune_convert::merge::rounding::MergeRounding;
+use fleetune_convert::merge::rounding::MergedChange;
 use fleetune_convert::merge::run::merge_with_rounding;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::registry::VersionDetails;
@@ -13,7 +14,9 @@ use fleetune_shared::{
     TrainerEvent, Work,
 };
 use fleetune_train::Observer;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::model::{BASE_HELP, result_in_fleet};
@@ -22,7 +25,7 @@ use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, version_unless_job};
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::{Output, seconds};
+use crate::output::{Output, seconds, to_json};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
 
 /// Flags that only a merge on this machine takes.
@@ -186,8 +189,23 @@ fn run_locally(
         seconds(summary.seconds),
         summary.memory_bytes_peak
     );
-    let json = || json!({"path": order.out, "summary": summary, "change": change});
+    let json = || to_json(&Merged { path: &order.out, summary, change: Some(change) });
     context.output.wrote(&order.out, &text, json)
+}
+
+/// The commands that merge adapters or models on this machine print these keys, and `export` prints
+/// [other ones](#gguf-exports).
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Merged<'a, Summary> {
+    /// The written folder.
+    pub(super) path: &'a Path,
+    /// The totals of the merge.
+    pub(super) summary: Summary,
+    /// From `merge`, the `rounding`, the share of the adapter's change that is `kept`, and the
+    /// `noise` and `stored_norm` as multiples of that change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    pub(super) change: Option<MergedChange>,
 }
 
 /// Observer that prints the engine's log messages.

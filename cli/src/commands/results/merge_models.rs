@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_convert::merge::{ModelMergeOrder, merge_models};
 use fleetune_shared::ModelMerge;
-use serde_json::json;
 
-use super::merge::LogObserver;
+use super::merge::{LogObserver, Merged};
 use crate::Failure;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::seconds;
+use crate::output::{seconds, to_json};
 use crate::recipe::{RecipeText, named_path};
 
 /// Merge whole models into one.
@@ -72,6 +71,8 @@ impl MergeModels {
                 moved.model, moved.difference
             );
         }
-        context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
+        context.output.wrote(&order.out, &text, || {
+            to_json(&Merged { path: &order.out, summary, change: None })
+        })
     }
 }

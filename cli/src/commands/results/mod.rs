@@ -8,5 +8,5 @@ mod list;
 pub(super) mod merge;
 pub(super) mod merge_models;
 pub(super) mod model;
-mod publish;
+pub(super) mod publish;
 pub(super) mod pull;

@@ -8,14 +8,15 @@ use fleetune_card::{ModelCard, Source};
 use fleetune_proto::Client;
 use fleetune_shared::Artifact;
 use fleetune_shared::registry::VersionDetails;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::Failure;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, pull};
 use crate::model_card::{PublicFolder, card_of_job, card_of_version, file_names, unedited_card};
-use crate::output::{Output, sanitize_line};
+use crate::output::{Output, sanitize_line, to_json};
 use crate::recipe::{result_in, version_in};
 
 /// Copy the files of a result that may be published, for `hf upload`.
@@ -65,11 +66,7 @@ impl Publish {
         }
         let text = Vec::from_iter(lines.iter().map(|line| sanitize_line(line))).join("\n");
         let path = self.out.to_string_lossy();
-        output.wrote(
-            &self.out,
-            &text,
-            || json!({"path": path, "files": files, "left_out": left_out}),
-        )
+        output.wrote(&self.out, &text, || to_json(&Published { path: &path, files, left_out }))
     }
 
     fn of_folder(&self) -> Result<(PublicFolder, Option<ModelCard>), Failure> {
@@ -126,4 +123,14 @@ impl Publish {
         pull(client, &result, folder.staging(), output).await?;
         Ok(folder)
     }
+}
+
+/// `adapters publish` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Published<'a> {
+    /// `path`, `files`: The folder, and the names of its files.
+    path: &'a str,
+    files: Vec<String>,
+    /// The names of the result's other files and folders.
+    left_out: Vec<String>,
 }

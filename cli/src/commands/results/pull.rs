@@ -6,8 +6,10 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::result_files::RESULTS_FILE;
-use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef};
-use serde_json::{Value, json};
+use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weights};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::overwrite::{FolderOutput, NO_INPUTS, OverwriteArgs};
@@ -17,7 +19,7 @@ use crate::fleet::{
     version_unless_job,
 };
 use crate::model_card::{add_card, card_of_job, card_of_version};
-use crate::output::{Output, Show, Style, sanitize_line};
+use crate::output::{Output, Show, Style, sanitize_line, to_json};
 
 const METRICS: &str = "metrics.jsonl";
 const REPORT: &str = "report.json";
@@ -130,9 +132,14 @@ impl Pull {
         let (files, bytes) = (record.result.files.len(), record.result.bytes());
         let text = format!("{id}: {bytes}, verified, in {}", self.out.display());
         output.wrote(&self.out, &text, || {
-            json!({
-                "path": self.out, "files": files, "bytes": bytes, "replaced": folder.replaced,
-                "removed": folder.removed, "job": version.origin.job, "version": id.to_string(),
+            to_json(&PulledJson {
+                path: &self.out,
+                files,
+                bytes: bytes.0,
+                replaced: &folder.replaced,
+                removed: &folder.removed,
+                job: version.origin.job.map(|job| job.0),
+                source: PulledFrom::Registry { version: id.to_string() },
             })
         })
     }
@@ -226,6 +233,37 @@ struct Pulled {
     folder: PulledFolder,
 }
 
+/// `adapters pull` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PulledJson<'a> {
+    /// The folder.
+    path: &'a Path,
+    /// `files`, `bytes`: The number and size of the files, without the model card, the metrics and
+    /// the report.
+    files: usize,
+    bytes: u64,
+    /// `replaced`, `removed`: The names of the files that were replaced and removed in the folder.
+    replaced: &'a [String],
+    removed: &'a [String],
+    /// `job`, `step`: The job and the step of the weights.
+    job: Option<u64>,
+    #[serde(flatten)]
+    source: PulledFrom,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum PulledFrom {
+    Job {
+        step: u64,
+        /// `"best"`, `"latest"`, or `null` for a result.
+        #[schemars(with = "Value")]
+        checkpoint: Option<Weights>,
+    },
+    /// `version`: For a registered model, its version, in place of `step` and `checkpoint`.
+    Registry { version: String },
+}
+
 impl Show for Pulled {
     fn table(&self, _style: Style) -> String {
         let (job, result) = (&self.weights.job, self.weights.files());
@@ -238,15 +276,14 @@ impl Show for Pulled {
 
     fn json(&self) -> Value {
         let result = self.weights.files();
-        json!({
-            "path": self.out,
-            "files": result.files.len(),
-            "bytes": result.bytes(),
-            "replaced": self.folder.replaced,
-            "removed": self.folder.removed,
-            "job": self.weights.job.id,
-            "step": result.step,
-            "checkpoint": self.weights.of_checkpoint(),
+        to_json(&PulledJson {
+            path: &self.out,
+            files: result.files.len(),
+            bytes: result.bytes().0,
+            replaced: &self.folder.replaced,
+            removed: &self.folder.removed,
+            job: Some(self.weights.job.id.0),
+            source: PulledFrom::Job { step: result.step, checkpoint: self.weights.of_checkpoint() },
         })
     }
 

@@ -9,13 +9,15 @@ use fleetune_import::imported::{Imported, import};
 use fleetune_import::{Expected, TRL_TASKS, normalize_number};
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{OneOrMany, RecipeKeys, read_values};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::output::{Show, Style};
+use crate::output::{Show, Style, to_json};
 use crate::recipe::{RecipeText, named_path};
 
 /// Translate a config of Axolotl, LLaMA-Factory, TRL or torchtune to a recipe.
@@ -203,6 +205,20 @@ fn model_of(
 
 struct Translated<'a>(&'a Imported);
 
+/// `import` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ImportedJson<'a> {
+    /// `tool`, `recipe`: The tool that the config is for, and the translated recipe.
+    tool: &'a str,
+    #[schemars(with = "Value")]
+    recipe: &'a RecipeKeys,
+    /// `ignored`, `warnings`, `refused`: The keys without an effect, the differences that change
+    /// the result a little, and the keys without a counterpart that would change it.
+    ignored: &'a [String],
+    warnings: &'a [String],
+    refused: &'a [String],
+}
+
 impl Show for Translated<'_> {
     /// Returns the recipe as YAML. Values are written as JSON, which YAML contains.
     fn table(&self, _style: Style) -> String {
@@ -215,13 +231,8 @@ impl Show for Translated<'_> {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "tool": self.0.tool.name(),
-            "recipe": self.0.recipe,
-            "ignored": self.0.ignored,
-            "warnings": self.0.warnings,
-            "refused": self.0.refused,
-        })
+        let Imported { tool, recipe, ignored, warnings, refused, .. } = self.0;
+        to_json(&ImportedJson { tool: tool.name(), recipe, ignored, warnings, refused })
     }
 
     fn quiet(&self) -> String {

@@ -5,15 +5,17 @@ use std::collections::HashMap;
 use fleetune_proto::Client;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{JobId, JobPlan};
-use serde_json::{Value, json};
+use fleetune_shared::{JobId, JobPlan, Prospect};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::args::SendArgs;
 use crate::Failure;
-use crate::fleet::{FollowMode, Submitted, follow, sandbox_warnings};
+use crate::fleet::{FollowMode, FollowedEvent, Submitted, follow, sandbox_warnings};
 use crate::output::{
     Colour, Durations, ExplanationReport, JobCard, Mode, Output, Show, Style, plan_summary,
-    sanitize, sanitize_line,
+    sanitize, sanitize_line, to_json,
 };
 
 impl SendArgs {
@@ -57,7 +59,7 @@ impl SendArgs {
             card.sandbox_warnings = sandbox_warnings(client, &job, output).await;
             match (output.mode, self.follow) {
                 (Mode::Json, true) => {
-                    output.event("", &json!({"event": "job", "job": card.json()}))?;
+                    output.event("", &to_json(&FollowedEvent::Job { job: card.json() }))?;
                 }
                 _ => output.show(&card)?,
             }
@@ -141,6 +143,22 @@ impl Plans {
     }
 }
 
+/// With `--dry-run`, `pipeline`, `job retry`, `job resume`, `sweep best --submit`, `merge --fleet`
+/// and `eval --fleet` print a list with an object for each job.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PlannedJob<'a> {
+    /// The job's name.
+    name: &'a str,
+    /// `queued` means that the job would be accepted, and `awaits_permission` that it would wait
+    /// until an owner allows its rewards. A stage can also have `fits_no_gpu`, for which a job is
+    /// refused and a trial or stage is excluded or skipped, or `above_priority_limit`, for which it
+    /// is refused.
+    #[schemars(with = "Value")]
+    prospect: &'a Prospect,
+    /// [Where it would run](#why-a-job-waits).
+    fleet: Value,
+}
+
 impl Show for Plans {
     fn table(&self, style: Style) -> String {
         if self.0.len() > 1 {
@@ -169,7 +187,7 @@ impl Show for Plans {
     fn json(&self) -> Value {
         let one = |job: &JobPlan| {
             let fleet = ExplanationReport::new(&job.plan, None).json();
-            json!({"name": job.name, "prospect": job.prospect, "fleet": fleet})
+            to_json(&PlannedJob { name: &job.name, prospect: &job.prospect, fleet })
         };
         self.0.iter().map(one).collect()
     }

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 
 use clap::{Args, Command};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::command_line;
 use crate::context::Context;
 use crate::manual::{Page, Section, search};
-use crate::output::{Mode, Output, for_terminal, sanitize_line};
+use crate::output::{Mode, Output, for_terminal, sanitize_line, to_json};
 
 /// Where the packages put the site, relative to the folder above the program's.
 const SITE: &str = "share/doc/fleetune/html/index.html";
@@ -92,8 +94,9 @@ fn show(output: Output, page: Page, markdown: &str) -> Result<(), Failure> {
         };
         return output.paged(&for_terminal(markdown, output.style(), &target));
     }
-    let json = || json!({ "topic": page.topic(), "title": page.title(), "markdown": markdown });
-    output.result(markdown.trim_end(), &page.topic(), json)
+    let (topic, title) = (page.topic(), page.title());
+    let json = || to_json(&PageJson { topic: &topic, title, markdown: Some(markdown) });
+    output.result(markdown.trim_end(), &topic, json)
 }
 
 fn matches(output: Output, query: &str, line: &Command) -> Result<(), Failure> {
@@ -110,7 +113,19 @@ fn matches(output: Output, query: &str, line: &Command) -> Result<(), Failure> {
 fn list(output: Output, entries: &[(String, String)]) -> Result<(), Failure> {
     let text = entries.iter().map(|(topic, title)| format!("{title}\n    fleetune docs {topic}"));
     let topics: Vec<&str> = entries.iter().map(|(topic, _)| topic.as_str()).collect();
-    let json = entries.iter().map(|(topic, title)| json!({ "topic": topic, "title": title }));
+    let json =
+        entries.iter().map(|(topic, title)| to_json(&PageJson { topic, title, markdown: None }));
     let text = text.collect::<Vec<_>>().join("\n");
     output.result(&text, &topics.join("\n"), || Value::from_iter(json))
+}
+
+/// `docs TOPIC` prints one object, and a search or the list of pages a list of objects.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PageJson<'a> {
+    /// `topic`, `title`: The name that `fleetune docs` takes, and the title.
+    topic: &'a str,
+    title: &'a str,
+    /// The text of the page or section; lists do not have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    markdown: Option<&'a str>,
 }

@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
-use serde_json::{Value, json};
+use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Recipe, Submission};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::check::estimate::{Targets, known_gpus, report_of};
@@ -12,8 +14,8 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs, fit_storage_to
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, Show, Style, Table, estimated_for, sanitize_line};
-use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
+use crate::output::{Colour, Show, Style, Table, estimated_for, sanitize_line, to_json};
+use crate::recipe::{InputFile, ListedFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
 
 /// Send a recipe to the fleet.
 ///
@@ -125,6 +127,27 @@ impl Plan<'_> {
     }
 }
 
+/// `submit --dry-run` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PlanJson<'a> {
+    /// `name`, `recipe`: The job's name and its whole recipe.
+    name: &'a str,
+    #[schemars(with = "Value")]
+    recipe: &'a Recipe,
+    /// `estimate`, `vram_bytes_needed`, `vram_bytes_useful`:
+    /// [The parts of the estimate](#parts-of-an-estimate), their sum, and the most memory that the
+    /// job can use.
+    #[schemars(with = "Value")]
+    estimate: Estimate,
+    vram_bytes_needed: u64,
+    vram_bytes_useful: u64,
+    files: Vec<ListedFile>,
+    /// [How long it would take](#durations).
+    durations: Value,
+    /// [Where the job would run](#why-a-job-waits).
+    fleet: Option<Value>,
+}
+
 impl Show for Plan<'_> {
     fn table(&self, style: Style) -> String {
         let mut files = Table::new(style, &["role", "file", ">size"]);
@@ -165,15 +188,15 @@ impl Show for Plan<'_> {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "name": self.planned.recipe.name,
-            "recipe": self.planned.recipe,
-            "estimate": self.estimate(),
-            "vram_bytes_needed": self.estimate().total(),
-            "vram_bytes_useful": self.useful(),
-            "files": self.files.iter().map(InputFile::json).collect::<Vec<_>>(),
-            "durations": self.fleet.1.json(),
-            "fleet": self.fleet.first().map(|fleet| fleet.json()),
+        to_json(&PlanJson {
+            name: &self.planned.recipe.name,
+            recipe: &self.planned.recipe,
+            estimate: self.estimate(),
+            vram_bytes_needed: self.estimate().total().0,
+            vram_bytes_useful: self.useful().0,
+            files: self.files.iter().map(InputFile::listed).collect(),
+            durations: self.fleet.1.json(),
+            fleet: self.fleet.first().map(|fleet| fleet.json()),
         })
     }
 

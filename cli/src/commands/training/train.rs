@@ -12,10 +12,13 @@ use fleetune_estimate::streaming::Streaming;
 use fleetune_shared::result_check::{ResultCheck, RunRecords};
 use fleetune_shared::result_files::{TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
 use fleetune_shared::{
-    Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
+    Artifact, BestEvaluation, ByteSize, Device, ResultScores, Samples, StepMetrics, TrainOrder,
+    TrainSummary,
 };
 use fleetune_train::locked_memory::require_host_memory;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::check::data::check_local_run;
@@ -27,7 +30,7 @@ use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
 use crate::output::{
     JobHistory, Output, first_answer, local_run_card, quantity, sanitize_line, seconds,
-    shown_answers,
+    shown_answers, to_json,
 };
 use crate::recipe::{
     EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, name_on_hub,
@@ -179,21 +182,46 @@ impl Train {
             format!("{}\n{}", describe(&summary, &scores), out.display())
         };
         context.output.wrote(&out, &text, || {
-            let mut value =
-                json!({"path": out, "summary": summary, "scores": scores, "check": check});
-            if let Some(tokens) = shared_tokens(&metrics) {
-                value["shared_tokens"] = json!(tokens);
-            }
-            if let Some(samples) = &watcher.samples {
-                value["samples"] = json!(samples);
-            }
-            value
+            let (shared_tokens, samples) = (shared_tokens(&metrics), watcher.samples.as_ref());
+            to_json(&Trained {
+                path: &out,
+                summary: &summary,
+                scores: &scores,
+                check: &check,
+                shared_tokens,
+                samples,
+            })
         })?;
         if leads_with_result {
             show_check(&check, &context.output);
         }
         Ok(())
     }
+}
+
+/// `train` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Trained<'a> {
+    /// The folder of the result.
+    path: &'a Path,
+    /// [The totals of the run](#summary-of-a-run).
+    #[schemars(with = "Value")]
+    summary: &'a TrainSummary,
+    /// The `step` of the kept weights, and the `metrics` of their evaluation.
+    #[schemars(with = "Value")]
+    scores: &'a ResultScores,
+    /// [The check of the result](evaluation.md#the-check-of-a-result), with `warnings` and
+    /// `answers` as in a job.
+    #[schemars(with = "Value")]
+    check: &'a ResultCheck,
+    /// The tokens that common prompts saved, only if rows shared one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shared_tokens: Option<u64>,
+    /// The latest [sample completions](#sample-completions), only for a run that learns from
+    /// rewards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    samples: Option<&'a Samples>,
 }
 
 /// Prints the sample answers of a result, and the findings about it.

@@ -9,7 +9,7 @@ mod keys;
 mod list;
 mod local;
 mod request;
-mod results;
+pub(crate) mod results;
 mod rows;
 mod scorers;
 mod several;

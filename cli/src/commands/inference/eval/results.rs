@@ -1,5 +1,6 @@
 //! Metrics of the evaluated models, as they are shown.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 
@@ -7,18 +8,20 @@ use fleetune_analysis::answers::spoiled_rows;
 use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::{Score, Summary};
 use fleetune_analysis::selection::RowOrder;
-use fleetune_analysis::{Answers, Filter, Page, Verdict};
+use fleetune_analysis::{Answers, Difference, Filter, Page, Verdict};
 use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use super::scorers::ScoredTraining;
 use super::stored::{BASE, leading_score, summary_led_by};
 use crate::Failure;
-use crate::output::{ErrorAnalysis, Mode, Output, Show, Style, Table, sanitize_line};
+use crate::output::{ErrorAnalysis, Mode, Output, Show, Style, Table, sanitize_line, to_json};
 
 /// Numbers of wrong answers and of classes that are shown for each model.
 const WRONG_ANSWERS: usize = 5;
@@ -49,6 +52,52 @@ pub(super) struct Measured {
     directions: Directions,
     /// JSON lines of the answers, which may exceed the memory.
     lines: File,
+}
+
+/// `eval` prints a list with an object for each named model, which has its [metrics](metrics.md) by
+/// name and these keys.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct ModelJson<'a> {
+    /// `adapter`, `rows`: The model's name, and the number of measured rows.
+    pub(super) adapter: &'a str,
+    pub(super) rows: Option<u64>,
+    #[serde(flatten)]
+    pub(super) of_job: Option<OfJob<'a>>,
+    #[serde(flatten)]
+    pub(super) metrics: Map<String, Value>,
+    /// [Its error analysis](#error-analysis).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
+    pub(super) analysis: Option<Summary>,
+    /// The format to which the base was quantised as it loaded, such as `nf4`; absent if it was
+    /// not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) quantization: Option<&'a str>,
+    #[serde(flatten)]
+    pub(super) against_base: Option<AgainstBase>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct OfJob<'a> {
+    /// `job`, `sweep_keys`, `evaluation`, `phase`: With `--sweep` or a range, the evaluated job and
+    /// its values, and the job of its evaluation with its phase. They replace `analysis`,
+    /// `quantization`, `base`, `difference` and `contrasts`.
+    pub(super) job: u64,
+    pub(super) sweep_keys: &'a BTreeMap<String, String>,
+    pub(super) evaluation: u64,
+    pub(super) phase: &'a str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct AgainstBase {
+    /// `base`, `difference`: For an adapter, such an object for its base, and
+    /// [the difference](#difference-between-two-models) from it.
+    base: Value,
+    #[schemars(with = "Value")]
+    difference: Option<Difference>,
+    /// For an adapter, [the tests](#test-of-a-score) against its base.
+    #[schemars(with = "Value")]
+    contrasts: Vec<Contrast>,
 }
 
 fn from_start(mut file: &File) -> io::Result<BufReader<&File>> {
@@ -114,15 +163,18 @@ impl Measured {
         main.map_or_else(Vec::new, |it| Contrast::usual(&self.answers, &base.answers, it.name()))
     }
 
-    fn json(&self) -> Value {
-        let mut result = json!({"adapter": self.adapter, "rows": self.rows});
-        for (name, value) in &self.values {
-            result[name] = json!(value);
+    fn json(&self) -> ModelJson<'_> {
+        ModelJson {
+            adapter: &self.adapter,
+            rows: Some(self.rows as u64),
+            metrics: self
+                .values
+                .iter()
+                .map(|(name, value)| (name.clone(), Value::from(*value)))
+                .collect(),
+            analysis: self.has_scores().then(|| Summary::of(&self.answers)),
+            ..ModelJson::default()
         }
-        if self.has_scores() {
-            result["analysis"] = json!(Summary::of(&self.answers));
-        }
-        result
     }
 }
 
@@ -245,16 +297,13 @@ impl Show for Evaluated {
 
     fn json(&self) -> Value {
         let one = |result: &Measured| {
-            let mut value = result.json();
-            if let Some(format) = &self.quantization {
-                value["quantization"] = json!(format);
-            }
-            if let Some(base) = self.base_of(result) {
-                value["base"] = base.json();
-                value["difference"] = json!(result.answers.difference(&base.answers, None));
-                value["contrasts"] = json!(result.contrasts(base, None));
-            }
-            value
+            let against_base = self.base_of(result).map(|base| AgainstBase {
+                base: to_json(&base.json()),
+                difference: result.answers.difference(&base.answers, None),
+                contrasts: result.contrasts(base, None),
+            });
+            let quantization = self.quantization.as_deref();
+            to_json(&ModelJson { quantization, against_base, ..result.json() })
         };
         self.results.iter().map(one).collect()
     }

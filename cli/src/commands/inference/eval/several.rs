@@ -16,6 +16,7 @@ use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
 
 use super::earlier::{Wanted, equal_evaluations};
+use super::results::{ModelJson, OfJob};
 use super::subject::Subject;
 use super::{Eval, Plan};
 use crate::Failure;
@@ -25,7 +26,7 @@ use crate::fleet::{
     Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings, scratch_folder,
     sweep_name, warn_of_incomparable,
 };
-use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
+use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line, to_json};
 use crate::recipe::TrainedBase;
 
 impl Eval {
@@ -392,14 +393,18 @@ impl Show for ScoreTable {
 
     fn json(&self) -> Value {
         let one = |row: &JobScores| {
-            let mut value = json!({
-                "adapter": row.adapter, "rows": row.rows, "job": row.job, "sweep_keys": row.values,
-                "evaluation": row.evaluation, "phase": row.phase,
-            });
-            for (name, score) in &row.scores {
-                value[name] = json!(score);
-            }
-            value
+            let (job, evaluation) = (row.job.0, row.evaluation.0);
+            to_json(&ModelJson {
+                adapter: &row.adapter,
+                rows: row.rows,
+                of_job: Some(OfJob { job, sweep_keys: &row.values, evaluation, phase: row.phase }),
+                metrics: row
+                    .scores
+                    .iter()
+                    .map(|(name, score)| (name.clone(), json!(score)))
+                    .collect(),
+                ..ModelJson::default()
+            })
         };
         self.rows.iter().map(one).collect()
     }

@@ -10,6 +10,8 @@ use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
 use fleetune_train::preflight::Preflight;
 use fleetune_train::preflight::training::unlogged_warnings;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::Generate;
@@ -23,7 +25,7 @@ use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow, pull};
 use crate::hub::ModelFiles;
 use crate::large_model::FleetForm;
-use crate::output::{Output, Show, Style, quantity, sanitize_line, seconds};
+use crate::output::{Output, Show, Style, quantity, sanitize_line, seconds, to_json};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, names_adapter, size_of_model};
 
 #[derive(Debug, Args)]
@@ -280,11 +282,22 @@ impl Generate {
     }
 }
 
-/// Result of the command.
-struct Generated<'a> {
+/// For one question, `generate` prints `answer`, `reasoning`, `tool_calls`, `raw`, `tokens`,
+/// `ended` and `prompt_token_ids`, as in [a saved completion](#saved-completions), and the question
+/// as `prompt`.
+/// With tools it adds `messages`, `calls`, `failed_calls`, `unanswered` and `observation`.
+/// `generate --data` prints these keys.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Generated<'a> {
+    /// `path`, `job`: The written output, and the job that made it.
+    #[serde(rename = "path")]
     out: &'a Path,
+    #[schemars(with = "Value")]
     job: Option<JobId>,
-    /// `None` for the rows of a checkpoint.
+    /// [The totals](#summary-of-a-run), whose `steps` count prompts and whose `rows` count the rows
+    /// written.
+    // `None` for the rows of a checkpoint.
+    #[schemars(with = "Value")]
     summary: Option<TrainSummary>,
 }
 
@@ -308,7 +321,7 @@ impl Show for Generated<'_> {
     }
 
     fn json(&self) -> Value {
-        json!({"path": self.out, "job": self.job, "summary": self.summary})
+        to_json(self)
     }
 
     fn quiet(&self) -> String {

@@ -15,7 +15,8 @@ use fleetune_model::generate::decoding_backend;
 use fleetune_serve::{ApiKey, Catalog, QUEUE_DEFAULT, Server, ServerOptions, Site};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, FailureKind, ModelSpec};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
@@ -31,7 +32,7 @@ use crate::commands::options::text_file;
 use crate::context::{Context, block_on_one_thread, block_on_to_the_end};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::large_model::FleetForm;
-use crate::output::{Mode, Output, sanitize_line};
+use crate::output::{Mode, Output, sanitize_line, to_json};
 use crate::recipe::{BaseModel, adapter_path, version_in};
 
 /// Serve a model and its adapters behind OpenAI's API.
@@ -297,7 +298,7 @@ async fn run_server(
     match output.mode {
         Mode::Quiet => output.line(&url)?,
         _ => output
-            .event(&line, &json!({"address": address.to_string(), "url": url, "model": name}))?,
+            .event(&line, &to_json(&Ready { address: address.to_string(), url, model: &name }))?,
     }
     server.ended().await;
     Err(server.fault().map_or_else(|| defect("the decoder"), Failure::from))
@@ -337,4 +338,19 @@ fn check_context(spec: &ModelSpec, limits: &DecodeLimits) -> Result<(), Failure>
         }
     }
     Ok(())
+}
+
+/// `env` prints `OPENAI_BASE_URL`, `OPENAI_API_KEY`, `FLEETUNE_HUB_ENDPOINT` and
+/// `FLEETUNE_HUB_TOKEN`.
+/// With `--hub` it adds `HF_ENDPOINT` and `HF_TOKEN`, and with TLS `SSL_CERT_FILE`,
+/// `REQUESTS_CA_BUNDLE` and `CURL_CA_BUNDLE`.
+///
+/// `serve` prints one line when it is ready.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Ready<'a> {
+    /// `address`, `url`: Where it listens.
+    address: String,
+    url: String,
+    /// The name of the served model.
+    model: &'a str,
 }

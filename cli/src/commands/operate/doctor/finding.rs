@@ -1,11 +1,12 @@
 //! Result of one check.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::Failure;
 
 /// Subject of a finding, in the order of the report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Check {
     Program,
@@ -23,7 +24,7 @@ pub(super) enum Check {
 }
 
 /// Outcome of a check, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
     Ok,
@@ -35,10 +36,14 @@ pub(super) enum Status {
     Error,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(super) struct Finding {
+    /// What [was checked](cli.md#fleetune-doctor), such as `driver` or `disks`. A check can have
+    /// several findings.
     pub(super) check: Check,
+    /// `ok`, `unchecked`, `warning` or `error`.
     pub(super) status: Status,
+    /// `message`, `remedy`: What was found, and what to do about it.
     pub(super) message: String,
     pub(super) remedy: Option<String>,
 }

@@ -13,7 +13,7 @@ mod finding;
 mod fleet;
 mod gather;
 mod machine;
-mod report;
+pub(crate) mod report;
 mod trials;
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::finding::{Finding, Status};
-use crate::output::{Colour, Field, Show, Style, Table, sanitize_line};
+use crate::output::{Colour, Field, Show, Style, Table, sanitize_line, to_json};
 use crate::secrets::Secrets;
 
 /// Findings without secrets, sorted by check.
@@ -63,6 +64,14 @@ fn rows<'a>(findings: impl IntoIterator<Item = &'a Finding>, style: Style) -> St
     table.text("")
 }
 
+/// `doctor` prints one object, also when its exit status is 1.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DoctorJson<'a> {
+    /// `ok`, `warning` or `error`.
+    status: Status,
+    findings: &'a [Finding],
+}
+
 impl Show for Report {
     fn table(&self, style: Style) -> String {
         format!("{}\n\n{}", rows(&self.0, style), self.counts())
@@ -79,7 +88,7 @@ impl Show for Report {
     }
 
     fn json(&self) -> Value {
-        json!({"status": self.status(), "findings": self.0})
+        to_json(&DoctorJson { status: self.status(), findings: &self.0 })
     }
 
     fn quiet(&self) -> String {

@@ -6,17 +6,16 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use clap::Args;
-use serde_json::json;
 
-use super::files;
 use super::options::Part;
 use super::scope::{Scope, ScopeArg, is_lingering};
 use super::text::unit_file;
 use super::unit::{Installer, Unit};
+use super::{ServiceJson, files};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::own_user;
-use crate::output::Mode;
+use crate::output::{Mode, to_json};
 
 /// Device that every CUDA program opens.
 const GPU_CONTROL: &str = "/dev/nvidiactl";
@@ -59,7 +58,11 @@ impl Install {
         }
         let text = unit_file(&unit, &installer)?;
         let (name, path) = (&unit.name, scope.unit_path(&unit.name));
-        let json = json!({"service": name, "path": path.to_string_lossy(), "unit": text});
+        let json = to_json(&ServiceJson::Installed {
+            service: name,
+            path: &path.to_string_lossy(),
+            unit: &text,
+        });
         if self.dry_run {
             return match context.output.mode {
                 Mode::Json => context.output.json(json),

@@ -21,10 +21,12 @@ use std::fs;
 use clap::Subcommand;
 use fleetune_shared::AgentName;
 use fleetune_system::machine::require_linux;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::Failure;
 use crate::context::Context;
+use crate::output::to_json;
 use install::Install;
 use options::Part;
 use scope::{Scope, ScopeArg};
@@ -88,5 +90,16 @@ fn uninstall(scope: &Scope, name: &str, context: &Context) -> Result<(), Failure
     files::store_secrets(&scope.secret_path(name), "")?;
     scope.systemctl(&["daemon-reload"])?;
     let place = if *scope == Scope::System { " in /var/lib/fleetune" } else { "" };
-    context.output.done(&format!("removed {name}; its data stays{place}"), json!({"removed": name}))
+    let json = to_json(&ServiceJson::Removed { removed: name });
+    context.output.done(&format!("removed {name}; its data stays{place}"), json)
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum ServiceJson<'a> {
+    /// `service`, `path`, `unit`: From `service install`, also with `--dry-run`, the service's
+    /// name, its file and the file's text.
+    Installed { service: &'a str, path: &'a str, unit: &'a str },
+    /// `removed`: From `service uninstall`, the service's name.
+    Removed { removed: &'a str },
 }

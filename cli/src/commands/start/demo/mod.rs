@@ -18,7 +18,9 @@ use fleetune_model::generate::Generator;
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{ByteSize, JobId, Submission};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::inference::generate::greedy;
@@ -34,7 +36,7 @@ use crate::fleet::{
 };
 use crate::output::{
     AdapterList, AgentList, Answer, Answers, Bars, Colour, ExplanationReport, Field, Mode, Output,
-    Show, Style, Table, sanitize, seconds,
+    Show, Style, Table, sanitize, seconds, to_json,
 };
 use crate::recipe::{RecipeOnDisk, keep_caches_in};
 use cluster::LocalCluster;
@@ -202,14 +204,34 @@ async fn run_steps(
     ))?;
     match output.mode {
         Mode::Table => Ok(()),
-        Mode::Json => output.json(json!({
-            "sweep": sweep_json(client, &results).await?,
-            "merge": {"job": merge_job.id, "logit_difference": difference},
-            "answers": answers.json(),
-            "seconds": took,
+        Mode::Json => output.json(to_json(&DemoJson {
+            sweep: sweep_json(client, &results).await?,
+            merge: MergeJson { job: merge_job.id.0, logit_difference: difference },
+            answers: answers.json(),
+            seconds: took,
         })),
         Mode::Quiet => output.line(&answers.quiet()),
     }
+}
+
+/// `demo` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DemoJson {
+    /// `sweep`, `seconds`: [The demo's sweep](#sweeps-and-pipelines), and the demo's duration.
+    sweep: Value,
+    merge: MergeJson,
+    /// `answers.prompt`, `answers.before`, `answers.after`: Each prompt with its completion before
+    /// and after training.
+    answers: Value,
+    seconds: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MergeJson {
+    /// `job`, `logit_difference`: The job that merged the best adapter, and the largest change of a
+    /// logit.
+    job: u64,
+    logit_difference: Option<f64>,
 }
 
 /// Waits up to 2 s until all jobs are placed. Returns the jobs and explanations of their placement.

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_data::is_data_file;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::context::Context;
 use crate::fleet::if_present;
-use crate::output::{Show, Style};
+use crate::output::{Show, Style, to_json};
 
 /// Embeds files, each with its name.
 macro_rules! files {
@@ -159,6 +161,15 @@ fn is_recipe(path: &str) -> bool {
     path.ends_with(".yaml")
 }
 
+/// `example` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ExampleJson<'a> {
+    /// `recipe`, `data`, `files`: The paths of the recipe, of the data, and of all written files.
+    recipe: Option<&'a String>,
+    data: Option<&'a String>,
+    files: &'a [String],
+}
+
 impl Show for Written {
     fn table(&self, _style: Style) -> String {
         let (images, texts): (Vec<&str>, Vec<&str>) =
@@ -177,7 +188,7 @@ impl Show for Written {
     fn json(&self) -> Value {
         let data = self.0.iter().find(|path| is_data_file(path));
         let recipe = self.0.first().filter(|path| is_recipe(path));
-        json!({"recipe": recipe, "data": data, "files": self.0})
+        to_json(&ExampleJson { recipe, data, files: &self.0 })
     }
 
     fn quiet(&self) -> String {

@@ -2,7 +2,9 @@
 
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::DataFormat;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
 
 use super::answer::Answer;
 use super::table::{Column, names};
@@ -45,18 +47,21 @@ impl Role {
     }
 }
 
-/// Use of one column.
-#[derive(Clone, Debug)]
-pub(super) struct Usage {
-    pub(super) name: String,
-    pub(super) role: Role,
-    pub(super) reason: String,
+impl Serialize for Role {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self.key())
+    }
 }
 
-impl Usage {
-    pub(super) fn json(&self) -> Value {
-        json!({"name": self.name, "role": self.role.key(), "reason": self.reason})
-    }
+/// Use of one column.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub(super) struct Usage {
+    /// `name`, `role`, `reason`: Each column of the data, and why it has its role: `prompt`,
+    /// `options`, `image`, `answer`, `conversation`, `text` or `left_out`.
+    pub(super) name: String,
+    #[schemars(with = "String")]
+    pub(super) role: Role,
+    pub(super) reason: String,
 }
 
 /// Source of a choice.

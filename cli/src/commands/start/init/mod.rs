@@ -55,6 +55,8 @@ use fleetune_data::{Preview, RowPreview};
 use fleetune_shared::ByteSize;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{RecipeKeys, eval_metric_name, is_task_metric};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::choice::Usage;
@@ -70,7 +72,7 @@ use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::options::tools::{ToolArgs, tools_of_flags};
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{ImageSummary, Mode, Show, Style, sanitize_line};
+use crate::output::{ImageSummary, Mode, Show, Style, sanitize_line, to_json};
 use crate::recipe::{
     Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name, start_tools,
 };
@@ -396,6 +398,26 @@ impl Written<'_> {
     }
 }
 
+/// `init` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct WrittenJson<'a> {
+    /// `path`, `recipe`, `text`: The written file, the recipe as an object, and its YAML. With a
+    /// micro-batch below 8, the object also has the default of `per_device_eval_batch_size`. Submit
+    /// the file or the text, which let a GPU choose the size.
+    path: Option<String>,
+    #[schemars(with = "Value")]
+    recipe: &'a RecipeKeys,
+    text: &'a str,
+    columns: &'a [Usage],
+    /// `summary`, `vram_bytes_needed`: The chosen method and GPUs in words, and the estimated
+    /// memory.
+    summary: &'a str,
+    vram_bytes_needed: u64,
+    /// Only with images, [their numbers and sizes](#images-of-a-dataset) in the measured rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    images: Option<Value>,
+}
+
 impl Show for Written<'_> {
     fn brief(&self, style: Style) -> String {
         let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
@@ -429,18 +451,15 @@ impl Show for Written<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut json = json!({
-            "path": self.out.map(Path::to_string_lossy),
-            "recipe": self.recipe,
-            "text": self.text,
-            "columns": Vec::from_iter(self.columns.iter().map(Usage::json)),
-            "summary": self.fitted.summary,
-            "vram_bytes_needed": self.fitted.need,
-        });
-        if let Some(images) = &self.images {
-            json["images"] = images.json();
-        }
-        json
+        to_json(&WrittenJson {
+            path: self.out.map(|out| out.to_string_lossy().into_owned()),
+            recipe: &self.recipe,
+            text: &self.text,
+            columns: &self.columns,
+            summary: &self.fitted.summary,
+            vram_bytes_needed: self.fitted.need.0,
+            images: self.images.as_ref().map(ImageSummary::json),
+        })
     }
 
     fn quiet(&self) -> String {

@@ -1,8 +1,9 @@
 //! `fleetune selftest`.
 
 mod model;
-mod report;
+pub(crate) mod report;
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -20,17 +21,21 @@ use fleetune_compute::selftest::Size;
 use fleetune_compute::selftest::on_request::screen_all;
 use fleetune_compute::tensor::DType;
 use fleetune_compute::{open_backend, open_gpu, selftest};
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::recipe::Dtype;
 use fleetune_shared::{ByteSize, Device};
 use fleetune_train::host_link::measure_host_link;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use self::model::ModelReport;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
-use crate::output::SelftestReport;
 use crate::output::selftest::{GpuFacts, HostFindings, Operations};
+use crate::output::{SelftestReport, to_json};
 
 /// Compare every operation of the engine with its reference, and time it.
 ///
@@ -199,14 +204,14 @@ impl Selftest {
                  a slower kernel, or is refused"
             }
         };
-        let json = serde_json::json!({
-            "device": name,
-            "passed": passed,
-            "banned_kernels": bans,
-            "crashed_kernels": crashed,
-            "ptx_fallback": gpu.and_then(|gpu| describe_ptx_fallback(gpu)),
-            "host_link": host.link,
-            "host_link_error": host.error,
+        let json = to_json(&QuickTest {
+            device: name,
+            passed,
+            banned_kernels: bans,
+            crashed_kernels: crashed,
+            ptx_fallback: gpu.and_then(|gpu| describe_ptx_fallback(gpu)),
+            host_link: host.link,
+            host_link_error: host.error,
         });
         context.output.done(&format!("{name}: {verdict}"), json)?;
         status(passed)
@@ -299,4 +304,23 @@ fn see_only(index: usize) -> Result<(), Failure> {
 fn start_again(variables: &[(&str, &str)]) -> std::io::Error {
     let mut again = Command::new(fleetune_agent::own_program());
     again.args(std::env::args_os().skip(1)).envs(variables.iter().copied()).exec()
+}
+
+/// `selftest --quick` prints one object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct QuickTest<'a> {
+    /// `device`, `passed`: The tested device and the verdict.
+    device: &'a str,
+    passed: bool,
+    /// The kernels that failed a check, with the reason for each.
+    banned_kernels: BTreeMap<String, String>,
+    /// Those among them that are suspected of a crash.
+    crashed_kernels: Vec<String>,
+    /// The warning that the machine code did not load, or `null`.
+    ptx_fallback: Option<String>,
+    /// `bus_bytes_per_second` and `lockable_bytes`, as [an agent](#agents) has them.
+    #[schemars(with = "Value")]
+    host_link: HostLink,
+    /// Why one of their measurements failed, or `null`.
+    host_link_error: Option<String>,
 }

@@ -7,7 +7,7 @@ mod plan;
 mod progress;
 mod references;
 mod register;
-mod report;
+pub(crate) mod report;
 mod stage;
 
 use std::path::PathBuf;

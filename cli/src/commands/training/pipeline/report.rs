@@ -9,6 +9,8 @@ use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, Notice, PipelinePhase, PipelineView, StagePhase, StageView};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -16,7 +18,7 @@ use crate::fleet::{logged_warnings, warn_of_incomparable_stages};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
     Colour, Field, Output, Show, Style, Table, describe_stopped, ending_colour, placement,
-    sanitize_line, scores,
+    sanitize_line, scores, to_json,
 };
 
 /// Advice for a pipeline that was stopped or cancelled.
@@ -194,19 +196,68 @@ impl Show for PipelineCard {
     }
 
     fn json(&self) -> Value {
-        let mut value = json!(self.pipeline);
-        let stages = value["stages"].as_array_mut().into_iter().flatten();
-        for (value, stage) in stages.zip(&self.pipeline.stages) {
+        let stages = self.pipeline.stages.iter().map(|stage| {
             let job = self.job(stage);
-            value["eval_loss"] = json!(job.and_then(|job| job.eval_loss));
-            value["results"] = job.map_or_else(|| json!({}), |job| json!(job.results));
-        }
-        value
+            let results = job.map(|job| job.results.clone()).unwrap_or_default();
+            StageJson { stage, eval_loss: job.and_then(|job| job.eval_loss), results }
+        });
+        to_json(&PipelineJson { pipeline: &self.pipeline, stages: stages.collect() })
     }
 
     fn quiet(&self) -> String {
         sanitize_line(&self.pipeline.name)
     }
+}
+
+/// `pipeline show` prints one pipeline.
+///
+/// `name`, `user`, `submitted_ms`, `ended_ms`: The pipeline, its owner and its times.
+///
+/// `phase`: `running`, `succeeded`, `failed` or `cancelled`.
+///
+/// `ending`: How it has ended, as for [a job](#jobs). It is that of its worst stage, so a pipeline
+/// whose phase is `succeeded` has the kind `failed` if a failure has cost it trials.
+///
+/// `status`: The word in tables: the phase, or `stopping`, `stopped` or `failed`.
+///
+/// `stopping`: Only `true`, while a stopped pipeline waits for its last jobs.
+///
+/// `stage_statuses`: For each stage, an object with `ending`, `status` and `stopping` as for a job.
+/// A stage that never began has no ending.
+///
+/// `lost_trials`: The trials that its sweeps have lost. It can succeed with the others.
+///
+/// `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
+/// `latest_ms` are the likely range.
+///
+/// `end_note`: Why a running pipeline has no expected end, or the stages that it leaves out.
+///
+/// `registered`: Only after a stage with `register`: its version, as `model:NAME@2`. That stage is
+/// the last, has no job, and is `reused` if the version existed.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PipelineJson<'a> {
+    #[serde(flatten)]
+    #[schemars(with = "Value")]
+    pipeline: &'a PipelineView,
+    // `to_json` keeps the last value of a key, so these replace the stages of the view.
+    stages: Vec<StageJson<'a>>,
+}
+
+/// `name`, `needs`: Each stage, and the stages that it waits for.
+///
+/// `phase`, `message`: `waiting`, `running`, `succeeded`, `reused`, `failed` or `skipped`, and why
+/// it failed, was skipped or lacks trials.
+///
+/// `job`, `sweep`: Its job, or its sweep with the best trial as `job`.
+#[derive(Serialize, JsonSchema)]
+struct StageJson<'a> {
+    #[serde(flatten)]
+    #[schemars(with = "Value")]
+    stage: &'a StageView,
+    /// `eval_loss`, `results`: That job's loss on the validation set, and the scores of an
+    /// evaluation.
+    eval_loss: Option<f64>,
+    results: BTreeMap<String, f64>,
 }
 
 /// Returns the word for a pipeline, with the number of its lost trials or else of its stopped stages.

@@ -9,6 +9,7 @@ mod progress;
 mod stage_results;
 mod submission;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -21,8 +22,12 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::view_query::{GroupFilter, GroupKind, Importances};
-use fleetune_shared::{Device, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec};
-use serde_json::{Value, json};
+use fleetune_shared::{
+    Device, Estimate, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
@@ -35,10 +40,10 @@ use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
-use crate::fleet::{GroupQuery, list_sweeps, show_sweep, show_sweeps, sweep_name, wait};
+use crate::fleet::{GroupQuery, Started, list_sweeps, show_sweep, show_sweeps, sweep_name, wait};
 use crate::hub::ModelFiles;
 use crate::output::{
-    Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line,
+    Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line, to_json,
 };
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
@@ -279,7 +284,9 @@ impl Sweep {
             return send.timeout.limit(&client, wait).await;
         }
         let shown = sanitize_line(&name);
-        output.result(&format!("sweep {shown} has started"), &shown, || json!({"sweep": name}))?;
+        output.result(&format!("sweep {shown} has started"), &shown, || {
+            to_json(&Started::Sweep { sweep: &name })
+        })?;
         output.note(&format!("`fleetune sweep show {name}` compares its trials"));
         Ok(())
     }
@@ -522,6 +529,22 @@ impl<'a> Trials<'a> {
     }
 }
 
+/// `sweep --dry-run` prints a list of trials.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TrialJson<'a> {
+    /// `name`, `sweep_keys`: The trial and its values.
+    name: &'a str,
+    sweep_keys: &'a BTreeMap<String, String>,
+    /// `estimate`, `vram_bytes_needed`: [The parts of its estimate](#parts-of-an-estimate), and
+    /// their sum.
+    #[schemars(with = "Value")]
+    estimate: &'a Estimate,
+    vram_bytes_needed: u64,
+    /// [How long the whole sweep would take](#durations), the same in each trial. An object whose
+    /// `gpu` is `null` stands for all measured GPUs together.
+    sweep_durations: Value,
+}
+
 impl Show for Trials<'_> {
     fn table(&self, style: Style) -> String {
         let mut table = Table::new(style, &["name", ">est. GPU memory", ">est. on a CPU", "sets"]);
@@ -550,12 +573,12 @@ impl Show for Trials<'_> {
     fn json(&self) -> Value {
         let one = |(trial, model): &(Trial, &ModelSpec)| {
             let estimate = estimate_training(model, &trial.recipe, Device::Cuda);
-            json!({
-                "name": trial.recipe.name,
-                "sweep_keys": trial.keys,
-                "estimate": estimate,
-                "vram_bytes_needed": estimate.total(),
-                "sweep_durations": self.1.json(),
+            to_json(&TrialJson {
+                name: &trial.recipe.name,
+                sweep_keys: &trial.keys,
+                estimate: &estimate,
+                vram_bytes_needed: estimate.total().0,
+                sweep_durations: self.1.json(),
             })
         };
         self.0.iter().map(one).collect()

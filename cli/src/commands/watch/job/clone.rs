@@ -4,15 +4,18 @@ use clap::Args;
 use fleetune_shared::Submission;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::view::JobView;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs, note_inherited_tags};
 use crate::context::Context;
 use crate::fleet::Selector;
-use crate::output::{JobRecipe, Output, Show, Style, sanitize_line};
+use crate::output::{JobRecipe, Output, Show, Style, sanitize_line, to_json};
 use crate::recipe::{
-    Changes, InputFile, KeptLength, SetArgs, note_changed_data, pin_references, recipe_of,
+    Changes, InputFile, KeptLength, ListedFile, SetArgs, note_changed_data, pin_references,
+    recipe_of,
 };
 
 /// Submit a new job with the recipe, model and data of another one.
@@ -113,6 +116,19 @@ struct Plan<'a> {
     fleet: Plans,
 }
 
+/// `job clone --print` and `sweep best` print one object.
+///
+/// `job`, `recipe`: The job and its recipe.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ClonePlan {
+    #[serde(flatten)]
+    recipe: Value,
+    /// `files`, `fleet`: With `job clone --dry-run`, the files that it would upload, and
+    /// [where the job would run](#why-a-job-waits).
+    files: Vec<ListedFile>,
+    fleet: Option<Value>,
+}
+
 impl Show for Plan<'_> {
     fn table(&self, style: Style) -> String {
         let mut parts = vec![self.recipe.table(style)];
@@ -124,10 +140,11 @@ impl Show for Plan<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut plan = self.recipe.json();
-        plan["files"] = self.added.iter().map(InputFile::json).collect();
-        plan["fleet"] = self.fleet.first().map(|it| it.json()).into();
-        plan
+        to_json(&ClonePlan {
+            recipe: self.recipe.json(),
+            files: self.added.iter().map(InputFile::listed).collect(),
+            fleet: self.fleet.first().map(|it| it.json()),
+        })
     }
 
     fn quiet(&self) -> String {

@@ -4,7 +4,7 @@ mod annotate;
 mod cancel;
 mod cancellation;
 mod change;
-mod clone;
+pub(crate) mod clone;
 mod explain;
 mod logs;
 mod metrics;

@@ -5,15 +5,15 @@ use fleetune_proto::client::sweep_control::as_retries;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::selection::JobArgs;
 use super::wait::wait_and_show;
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::note_repeated_trials;
-use crate::output::{Output, Show, Style, sanitize_line};
+use crate::fleet::{Started, note_repeated_trials};
+use crate::output::{Output, Show, Style, sanitize_line, to_json};
 use crate::recipe::SetArgs;
 
 /// Submit failed or cancelled jobs again.
@@ -140,7 +140,9 @@ impl Show for Retried {
     fn json(&self) -> Value {
         self.0
             .iter()
-            .map(|(old, (id, name))| json!({"id": id, "name": name, "retry_of": old}))
+            .map(|(old, (id, name))| {
+                to_json(&Started::Job { id: id.0, name, retry_of: Some(old.0) })
+            })
             .collect()
     }
 

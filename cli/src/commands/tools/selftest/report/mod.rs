@@ -25,6 +25,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::Device;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::cases::{Case, Subject, Work};
@@ -41,7 +43,7 @@ use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::output::selftest::Training;
 use crate::output::selftest_cases::{Outcome, Outcomes, Status};
-use crate::output::{Mode, SelftestReport, Show};
+use crate::output::{Mode, SelftestReport, Show, to_json};
 
 /// Name of the comparison of all kernels, for `--only`.
 const KERNELS: &str = "kernels";
@@ -58,6 +60,46 @@ struct Report<'a> {
     gpu: Value,
     nvml: Value,
     nvml_in_job: Vec<Value>,
+}
+
+/// `selftest --report FILE` writes this object, and `--output json` prints it too.
+/// A part that did not run is `null`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct GpuReport<'a> {
+    /// `version`, `passed`, `error`, `seconds`: The version of Fleetune, the verdict, what ended
+    /// the report early, and its duration.
+    version: &'a str,
+    passed: bool,
+    error: Option<String>,
+    seconds: u64,
+    /// `linux`, `driver`, `cpu`, `threads`, `memory_bytes`, and in `environment` the variables that
+    /// choose the GPU and libraries. The report sets the two of CUDA itself, unless you have chosen
+    /// a GPU with them.
+    system: Value,
+    /// `name`, `has_watchdog`, `memory_bytes_free`, and the size of the context by NVML:
+    /// `context_bytes_opened`, `context_bytes` after all kernels ran, and
+    /// `context_bytes_estimated`. `ptx_fallback` is the warning that the machine code did not load,
+    /// or `null`.
+    gpu: &'a Value,
+    /// NVML's answers while the GPU is `idle` and after it is `opened`. Other programs appear by
+    /// their process ids.
+    ///
+    /// `nvml.job`: Its answers at several times during the job.
+    nvml: NvmlJson<'a>,
+    /// `gpu`, and in `ops` each operation's difference from the CPU. `gpu` has the `host_link` and
+    /// `host_link_error` of [the quick self-test](#quick-self-test).
+    kernels: Option<Value>,
+    /// The job, with `passed`, `steps`, and its losses, memory and speed as in a case.
+    training: Option<Value>,
+    /// A list of [cases](#cases-of-the-gpu-report).
+    cases: Value,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NvmlJson<'a> {
+    #[serde(flatten)]
+    outside_job: &'a Value,
+    job: &'a [Value],
 }
 
 /// Runs all parts and writes `path`.
@@ -134,19 +176,18 @@ impl Report<'_> {
         let passed = error.is_none()
             && self.kernels.as_ref().is_none_or(SelftestReport::passed)
             && self.outcomes.passed();
-        let mut json = json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "passed": passed,
-            "error": error,
-            "seconds": self.context.begun.elapsed().as_secs(),
-            "system": machine::system(),
-            "gpu": self.gpu,
-            "nvml": self.nvml,
-            "kernels": self.kernels.as_ref().map(Show::json),
-            "training": self.training.as_ref().map(Show::json),
-            "cases": self.outcomes.json(),
+        let mut json = to_json(&GpuReport {
+            version: env!("CARGO_PKG_VERSION"),
+            passed,
+            error,
+            seconds: self.context.begun.elapsed().as_secs(),
+            system: machine::system(),
+            gpu: &self.gpu,
+            nvml: NvmlJson { outside_job: &self.nvml, job: &self.nvml_in_job },
+            kernels: self.kernels.as_ref().map(Show::json),
+            training: self.training.as_ref().map(Show::json),
+            cases: self.outcomes.json(),
         });
-        json["nvml"]["job"] = json!(self.nvml_in_job);
         self.identity.remove_from(&mut json);
         let write = || {
             let mut file = File::create(self.path)?;
