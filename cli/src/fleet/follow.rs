@@ -264,7 +264,6 @@ pub(crate) enum FollowedEvent<'a> {
         /// The job's number, and in the event `job` [the whole job](#details-of-a-job).
         job: u64,
         /// In `step`, [the metrics of the step](#metrics-and-logs).
-        #[schemars(with = "Value")]
         metrics: &'a StepMetrics,
     },
     /// `attempt`, `at`, `text`: In `log`, [a log line](#log-lines).
@@ -278,7 +277,6 @@ pub(crate) enum FollowedEvent<'a> {
         job: u64,
         /// In `samples`, [sample completions](#sample-completions). Of generations in quick
         /// succession, only the latest is printed.
-        #[schemars(with = "Value")]
         samples: &'a Samples,
     },
     Job {

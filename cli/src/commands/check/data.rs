@@ -378,7 +378,8 @@ pub(crate) struct DataJson<'a> {
     /// Only with images, [their numbers and sizes](#images-of-a-dataset).
     #[serde(skip_serializing_if = "Option::is_none")]
     images: Option<Value>,
-    /// Only with `scorers`, the same check of those on validation rows. It has no sum.
+    /// Only with `scorers`, [the same check](#reward-check) of those on validation rows. It has no
+    /// sum.
     #[serde(skip_serializing_if = "Option::is_none")]
     scorer_check: Option<RewardCheckJson<'a>>,
 }

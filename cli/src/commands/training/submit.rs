@@ -137,7 +137,6 @@ pub(crate) struct PlanJson<'a> {
     /// `estimate`, `vram_bytes_needed`, `vram_bytes_useful`:
     /// [The parts of the estimate](#parts-of-an-estimate), their sum, and the most memory that the
     /// job can use.
-    #[schemars(with = "Value")]
     estimate: Estimate,
     vram_bytes_needed: u64,
     vram_bytes_useful: u64,

@@ -205,7 +205,6 @@ pub(crate) struct Trained<'a> {
     /// The folder of the result.
     path: &'a Path,
     /// [The totals of the run](#summary-of-a-run).
-    #[schemars(with = "Value")]
     summary: &'a TrainSummary,
     /// The `step` of the kept weights, and the `metrics` of their evaluation.
     #[schemars(with = "Value")]
@@ -220,7 +219,6 @@ pub(crate) struct Trained<'a> {
     /// The latest [sample completions](#sample-completions), only for a run that learns from
     /// rewards.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Value")]
     samples: Option<&'a Samples>,
 }
 

@@ -67,7 +67,6 @@ pub(crate) struct ModelJson<'a> {
     pub(super) metrics: Map<String, Value>,
     /// [Its error analysis](#error-analysis).
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Value")]
     pub(super) analysis: Option<Summary>,
     /// The format to which the base was quantised as it loaded, such as `nf4`; absent if it was
     /// not.
@@ -93,10 +92,8 @@ pub(super) struct AgainstBase {
     /// `base`, `difference`: For an adapter, such an object for its base, and
     /// [the difference](#difference-between-two-models) from it.
     base: Value,
-    #[schemars(with = "Value")]
     difference: Option<Difference>,
     /// For an adapter, [the tests](#test-of-a-score) against its base.
-    #[schemars(with = "Value")]
     contrasts: Vec<Contrast>,
 }
 

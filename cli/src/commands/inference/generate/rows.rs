@@ -292,12 +292,10 @@ pub(crate) struct Generated<'a> {
     /// `path`, `job`: The written output, and the job that made it.
     #[serde(rename = "path")]
     out: &'a Path,
-    #[schemars(with = "Value")]
     job: Option<JobId>,
     /// [The totals](#summary-of-a-run), whose `steps` count prompts and whose `rows` count the rows
     /// written.
     // `None` for the rows of a checkpoint.
-    #[schemars(with = "Value")]
     summary: Option<TrainSummary>,
 }
 

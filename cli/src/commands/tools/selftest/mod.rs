@@ -27,7 +27,6 @@ use fleetune_shared::{ByteSize, Device};
 use fleetune_train::host_link::measure_host_link;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
 use self::model::ModelReport;
 use crate::Failure;
@@ -319,7 +318,6 @@ pub(crate) struct QuickTest<'a> {
     /// The warning that the machine code did not load, or `null`.
     ptx_fallback: Option<String>,
     /// `bus_bytes_per_second` and `lockable_bytes`, as [an agent](#agents) has them.
-    #[schemars(with = "Value")]
     host_link: HostLink,
     /// Why one of their measurements failed, or `null`.
     host_link_error: Option<String>,

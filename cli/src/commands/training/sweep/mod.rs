@@ -537,7 +537,6 @@ pub(crate) struct TrialJson<'a> {
     sweep_keys: &'a BTreeMap<String, String>,
     /// `estimate`, `vram_bytes_needed`: [The parts of its estimate](#parts-of-an-estimate), and
     /// their sum.
-    #[schemars(with = "Value")]
     estimate: &'a Estimate,
     vram_bytes_needed: u64,
     /// [How long the whole sweep would take](#durations), the same in each trial. An object whose
