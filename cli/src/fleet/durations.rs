@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_proto::client::corrections::corrections;
 use fleetune_proto::client::speeds::speeds;
 use fleetune_proto::{Client, ClientError};
-use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
+use fleetune_scheduler::calibration::{EstimateCalibration, SpeedSummary};
 use fleetune_scheduler::ends::length::EpochRows;
 use fleetune_scheduler::ends::planned::durations;
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
@@ -28,7 +28,7 @@ pub(crate) struct MeasuredFleet {
     /// Speeds of those that were compared, as shares of the fastest.
     pub(crate) relative_speeds: BTreeMap<AgentName, f64>,
     /// The error says why the coordinator tells none.
-    pub(crate) speeds: Result<ThroughputStats, String>,
+    pub(crate) speeds: Result<SpeedSummary, String>,
     /// The error says why they cannot be read.
     corrections: Result<EstimateCalibration, String>,
     pub(crate) host_links: BTreeMap<AgentName, HostLink>,
@@ -42,7 +42,7 @@ impl MeasuredFleet {
         Ok(Self { corrections, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }
 
-    pub(crate) fn of(mut agents: Vec<AgentView>, speeds: Result<ThroughputStats, String>) -> Self {
+    pub(crate) fn of(mut agents: Vec<AgentView>, speeds: Result<SpeedSummary, String>) -> Self {
         let away = agents.extract_if(.., |agent| !agent.connected).collect();
         let relative_speeds =
             agents.iter().filter_map(|it| Some((it.name.clone(), it.relative_speed?))).collect();

@@ -75,10 +75,6 @@ pub(crate) fn last_step_ms(
         let ms = scaled(model.time(job, agent)?.total_ms());
         // An attempt that is overdue still needs some time.
         let end_ms = lease.since_ms.saturating_add(ms).max(now_ms.saturating_add(ms / 10));
-        // Only timings tell the steps from the start.
-        if model.is_empty() {
-            return Some(end_ms);
-        }
         // However long the start takes, the remaining steps follow it.
         let (done, done_ms) = match job.progress.filter(|_| job.is_running()) {
             Some(progress) => step.map_or(progress.last, |step| (step, now_ms)),

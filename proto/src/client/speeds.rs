@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use super::{Client, ClientError};
 use crate::routes;
 
-/// Returns the scheduler's `ThroughputStats`, a type that this crate does not know.
+/// Returns the scheduler's `SpeedSummary`, a type that this crate does not know.
 ///
 /// # Errors
 /// Any [`ClientError`].

@@ -9,12 +9,14 @@ use fleetune_shared::JobId;
 use super::leader::Mode;
 use super::real::Real;
 use super::replay::{Change, DoneMs, Scheduler, replay};
-use super::workload::{self, Task};
+use super::workload::{self, Card, Task};
 
 const GPUS: usize = 100;
 const JOBS: usize = 1_000;
 const SEED: u64 = 11;
 const MINUTE_MS: f64 = 60_000.0;
+/// Jobs on one GPU take equal turns, as the model of speed assumes.
+const CONTENTION: f64 = 1.0;
 
 pub(crate) fn run() {
     cost();
@@ -82,10 +84,17 @@ fn errors() {
     }
 }
 
+/// Returns a scheduler that has timed the first `timed` cards and times no further job, and its time.
+fn measured<'a>(tasks: &'a [Task], fleet: &[Card], timed: usize, jobs_max: u32) -> (Real<'a>, u64) {
+    let mut real = Real::new(tasks, fleet, jobs_max, Mode::FastestFirst).with_steps();
+    let started_ms = real.measure(&fleet[..timed]);
+    real.leader.mode = Mode::MemoryAlone;
+    (real, started_ms)
+}
+
 fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
     let fleet = workload::gpus(GPUS);
-    let mut real = Real::new(tasks, &fleet, jobs_max, Mode::MemoryAlone).with_steps();
-    let started_ms = real.measure(&fleet[..1]);
+    let (real, started_ms) = measured(tasks, &fleet, GPUS, jobs_max);
     let tasks: Vec<Task> = tasks
         .iter()
         .map(|task| Task {
@@ -97,7 +106,7 @@ fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
     let none = || vec![None; tasks.len()];
     let mut recorder =
         ForecastRecorder { real, new: Vec::new(), predicted_ms: none(), actual_ms: none() };
-    replay(&tasks, &fleet, 0.0, &mut recorder);
+    replay(&tasks, &fleet, CONTENTION, &mut recorder);
     let (mut later, mut sooner, mut near, mut wait) = (Vec::new(), Vec::new(), 0, 0.0);
     let outcomes = recorder.predicted_ms.iter().zip(&recorder.actual_ms).zip(&tasks);
     for ((predicted_ms, actual_ms), task) in outcomes {
@@ -130,8 +139,7 @@ fn cost() {
     for queued in [1_000, 10_000, 100_000] {
         let tasks = workload::burst(20_000 + queued, 50, 7);
         let fleet = workload::gpus(10_000);
-        let mut real = Real::new(&tasks, &fleet, 2, Mode::MemoryAlone).with_steps();
-        let started_ms = real.measure(&fleet[..1]);
+        let (mut real, started_ms) = measured(&tasks, &fleet, 1, 2);
         for first in (0..tasks.len()).step_by(1_000) {
             real.submit_all(first..tasks.len().min(first + 1_000), started_ms);
         }

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use fleetune_shared::GpuFamily;
+use serde::{Deserialize, Serialize};
 
 use super::comparison::{Comparison, Observation, by_key, mean};
 use super::timings::{TimedCard, WeightedTiming};
@@ -21,7 +22,7 @@ const RETRY_JOBS_MIN: u64 = 4;
 const RETRY_JOBS_MAX: u64 = 64;
 
 /// Speed of a card or a GPU model, where the fastest card has 1.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FittedSpeed {
     pub(crate) speed: f64,
     /// Number of the group of cards with which it was compared. The largest group has 0.

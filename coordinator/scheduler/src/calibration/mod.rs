@@ -14,7 +14,7 @@ mod job_key;
 mod row_length;
 mod speed_fit;
 pub mod step_rates;
-mod throughput;
+mod summary;
 mod timings;
 mod validation;
 mod work_costs;
@@ -27,7 +27,7 @@ pub use estimate_key::{
 pub(crate) use job_key::{ImageKey, JobKey};
 pub(crate) use speed_fit::{FittedTimings, SpeedFit};
 pub(crate) use step_rates::STEPS_MIN;
-pub use throughput::{Speed, ThroughputStats};
+pub use summary::SpeedSummary;
 pub(crate) use timings::{AttemptTiming, CARDS_MAX, TimingChange};
 pub(crate) use validation::{ValidationAnswers, ValidationWork};
 pub(crate) use work_costs::{FittedCost, MARGIN_SIMILAR, RESTART_MS_ASSUMED, SPREAD_ASSUMED};

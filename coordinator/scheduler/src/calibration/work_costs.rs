@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::card_speeds::{CardSpeeds, FittedSpeed};
+use serde::{Deserialize, Serialize};
+
+use super::card_speeds::FittedSpeed;
 use super::comparison::{by_key, mean};
 use super::row_length::RowLength;
-use super::throughput::{Speed, ThroughputStats};
 use super::timings::WeightedTiming;
 use super::work_kind::WorkKey;
 
@@ -22,7 +23,7 @@ const MARGIN_OTHER: f64 = 1.8;
 const MARGIN_SHARED: f64 = 0.4;
 
 /// Cost of some work on a card of speed 1.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FittedCost {
     /// Milliseconds for 10⁶ parameters × most tokens.
     pub(crate) unit_ms: f64,
@@ -40,11 +41,12 @@ pub(crate) struct FittedCost {
     units: f64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WorkCosts {
     same_work: BTreeMap<WorkKey, FittedCost>,
+    /// Costs by [`WorkKey::on_any_data`] and by [`WorkKey::of_any_task`].
     similar_work: BTreeMap<WorkKey, FittedCost>,
-    /// Cost of all work on text that generates nothing.
+    /// Cost of all work on text. Work that generates answers counts only if no other was timed.
     pub(crate) any_text: Option<FittedCost>,
     /// Rows in the timings of that cost.
     text_rows: Option<RowLength>,
@@ -53,13 +55,19 @@ pub(crate) struct WorkCosts {
 impl WorkCosts {
     /// Fits the costs to timings, whose cards have these `speeds`.
     pub(super) fn of(mut timings: Vec<WeightedTiming<'_>>, speeds: &[FittedSpeed]) -> Self {
-        let [same_work, similar_work] = [|key| key, WorkKey::on_any_data].map(|key_of| {
+        let costs_by = |key_of: fn(WorkKey) -> WorkKey| {
             let works = by_key(timings.iter().map(|it| (key_of(it.timing.key), *it))).into_iter();
-            works.filter_map(|(key, own)| Some((key, FittedCost::of(own, speeds)?))).collect()
-        });
-        timings.retain(|it| it.timing.key.images.is_none() && it.timing.key.text.online.is_none());
+            BTreeMap::from_iter(
+                works.filter_map(|(key, own)| Some((key, FittedCost::of(own, speeds)?))),
+            )
+        };
+        let (same_work, mut similar_work) = (costs_by(|key| key), costs_by(WorkKey::on_any_data));
+        similar_work.extend(costs_by(WorkKey::of_any_task));
+        timings.retain(|it| it.timing.key.images.is_none());
+        let has_rows = timings.iter().any(|it| it.timing.key.text.online.is_none());
+        timings.retain(|it| !has_rows || it.timing.key.text.online.is_none());
         keep_comparable(&mut timings, speeds);
-        let text_rows = RowLength::of(&timings);
+        let text_rows = RowLength::of(&timings).filter(|_| has_rows);
         let any_text = FittedCost::of(timings, speeds).map(|it| FittedCost {
             spread: SPREAD_ASSUMED,
             margin: MARGIN_OTHER,
@@ -69,19 +77,27 @@ impl WorkCosts {
         Self { same_work, similar_work, any_text, text_rows }
     }
 
+    /// Returns the costs of a [summary](Self::summary).
+    pub(super) fn of_summary(costs: &[(WorkKey, FittedCost)]) -> Self {
+        Self { similar_work: costs.iter().copied().collect(), ..Self::default() }
+    }
+
+    /// Returns the costs of steps on any data. Starts are left out, because they do not grow with the
+    /// steps, and the amount of work, because it describes single jobs.
+    pub(super) fn summary(&self) -> Vec<(WorkKey, FittedCost)> {
+        let of_steps =
+            |cost: FittedCost| FittedCost { start_ms: 0, restart_ms: 0, units: 0.0, ..cost };
+        self.similar_work.iter().map(|(key, cost)| (*key, of_steps(*cost))).collect()
+    }
+
     /// Returns the mean units of work in the timings of the same work.
     pub(crate) fn typical_units(&self, key: WorkKey) -> Option<f64> {
         Some(self.same_work.get(&key)?.units)
     }
 
     /// Returns the cost of work by the closest that has run: itself, the same on other data, either
-    /// with the other arithmetic, a job of its kind in `finished`, whose timings are gone, or any work on text.
-    pub(crate) fn cost(
-        &self,
-        key: WorkKey,
-        speeds: &CardSpeeds,
-        finished: &ThroughputStats,
-    ) -> Option<FittedCost> {
+    /// with the other arithmetic, another task of its kind, or any work on text.
+    pub(crate) fn cost(&self, key: WorkKey) -> Option<FittedCost> {
         if let Some(cost) = self.same_work.get(&key) {
             return Some(*cost);
         }
@@ -89,41 +105,16 @@ impl WorkCosts {
         let other = key.with_int8(!key.int8);
         let similar = (self.similar_work.get(&key.on_any_data()))
             .or_else(|| self.same_work.get(&other))
-            .or_else(|| self.similar_work.get(&other.on_any_data()));
+            .or_else(|| self.similar_work.get(&other.on_any_data()))
+            .or_else(|| self.similar_work.get(&key.of_any_task()));
         if let Some(cost) = similar {
             return Some(FittedCost { spread, margin, ..*cost });
-        }
-        for (family, fitted) in &speeds.families {
-            if let Some(average) = finished.of_job(*family, key.job_key()) {
-                let (unit_ms, group) = (average.unit_ms() * fitted.speed, Some(fitted.group));
-                // An average has no start of its own, but a move must not seem free.
-                let restart_ms = self.any_text.map_or(RESTART_MS_ASSUMED, |it| it.restart_ms);
-                let cost = FittedCost { unit_ms, restart_ms, ..Default::default() };
-                return Some(FittedCost { spread, margin, group, ..cost });
-            }
         }
         let cost = self.any_text.filter(|_| key.images.is_none())?;
         // Generated answers are no rows of data.
         let rows = self.text_rows.filter(|_| key.text.online.is_none());
         let factor = rows.map_or(1.0, |it| it.cost_factor(key));
         Some(FittedCost { unit_ms: cost.unit_ms * factor, ..cost })
-    }
-
-    /// Sets the speed of each kind of job on each GPU model that was compared: the mean of the tasks
-    /// that share the kind. The start is left out, because it does not grow with the steps. So is work
-    /// in INT8, which a kind does not tell from the rest.
-    pub(crate) fn summarize(&self, speeds: &CardSpeeds, summary: &mut ThroughputStats) {
-        let mut times = Vec::new();
-        for (key, cost) in self.similar_work.iter().filter(|it| !it.0.int8) {
-            for (_, family) in speeds.members.iter().filter(|it| Some(it.0) == cost.group) {
-                let unit_ms = cost.unit_ms / speeds.families[family].speed;
-                times.push(((*family, key.job_key()), unit_ms.ln()));
-            }
-        }
-        for ((family, job), tasks) in by_key(times) {
-            let ln_unit_ms = tasks.iter().sum::<f64>() / tasks.len() as f64;
-            summary.replace(family, job, Speed::of_unit_ms(ln_unit_ms.exp()));
-        }
     }
 }
 

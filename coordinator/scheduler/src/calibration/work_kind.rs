@@ -79,12 +79,6 @@ impl WorkKind {
         Self { key: self.key.map(|key| key.with_int8(int8)), ..self }
     }
 
-    /// Returns the units of work in some steps, rounded down as by [`JobSpec::work_of`].
-    pub(crate) fn units(self, steps: u64) -> u64 {
-        let units = self.step_size.saturating_mul(u128::from(steps)) / 1_000_000;
-        u64::try_from(units).unwrap_or(u64::MAX)
-    }
-
     /// Returns the units of work in one step. A tiny model has less than one.
     pub(crate) fn step_units(self) -> f64 {
         self.step_size as f64 / 1e6
@@ -120,8 +114,9 @@ impl WorkKey {
         self.on_any_data()
     }
 
-    pub(crate) fn job_key(self) -> JobKey {
-        JobKey { text: self.text, images: self.images }
+    /// Returns the key of all work with the same method and sizes, whatever its task, data and arithmetic.
+    pub(super) fn of_any_task(self) -> Self {
+        Self { task: 0, rows: 0, int8: false, ..self }
     }
 }
 

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::{JobId, SweepPhase};
 
 use crate::Liveness;
-use crate::calibration::ThroughputStats;
+use crate::calibration::SpeedSummary;
 use crate::state::sweep_control::count_repairs;
 use crate::state::{State, Sweep};
 use outcomes::EndForecast;
@@ -41,9 +41,9 @@ pub struct ExpectedEnds {
     pub pipelines: BTreeMap<String, EndForecast>,
 }
 
-/// Returns the speeds of the fleet's jobs, from which a client computes durations.
+/// Returns the speeds of the fleet's GPU models and the costs of its work, from which a client computes durations.
 #[must_use]
-pub fn measured_speeds(state: &State) -> ThroughputStats {
+pub fn measured_speeds(state: &State) -> SpeedSummary {
     state.speed_model().summary()
 }
 

@@ -8,7 +8,7 @@ use super::length::EpochRows;
 use super::outcomes::EndForecast;
 use super::workload::{BUILDS_MAX, WorkloadBuilder};
 use crate::Liveness;
-use crate::calibration::ThroughputStats;
+use crate::calibration::SpeedSummary;
 use crate::state::idle_fleet::IdleFleet;
 use crate::state::queue::fit::is_accepted;
 use crate::state::{Agent, ResourceRequest, Room, State, Values};
@@ -34,17 +34,16 @@ pub struct GpuDuration {
 #[must_use]
 pub fn durations(
     fleet: &IdleFleet,
-    speeds: &ThroughputStats,
+    speeds: &SpeedSummary,
     relative_speeds: &BTreeMap<AgentName, f64>,
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
-    let mut state = fleet.state().clone();
-    state.set_speed_summary(speeds.clone());
-    let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
+    let state = fleet.state();
+    let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
     let all = fleet.agents();
-    for agent in takers(&state, &all, &stages) {
+    for agent in takers(state, &all, &stages) {
         kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
     }
     let median = |agents: &[&Agent], family: GpuFamily| {
@@ -57,9 +56,9 @@ pub fn durations(
     let on = |agents: &[&Agent], gpu: Option<Gpu>| {
         let mut state = state.clone();
         // The given speeds are those of the median card of each GPU model.
-        state.set_speed_summary(speeds.scaled(|family| {
+        state.set_speed_summary(speeds, |family| {
             median(agents, family).zip(median(&all, family)).map_or(1.0, |(own, usual)| own / usual)
-        }));
+        });
         let mut liveness = Liveness::default();
         liveness.connected.extend(agents.iter().map(|agent| agent.name.clone()));
         let mut builder = WorkloadBuilder::new(&state, &liveness, &no_step, 0);

@@ -9,16 +9,15 @@
 //!
 //! Work with INT8 products has a cost of its own. An attempt is timed under the arithmetic that it had.
 //!
-//! Without timings, as while a coordinator is older, the answers are those of version 0.5.0. The
-//! logs of the first releases need them to replay.
+//! Without timings, all cards have speed 1 and no work has a duration.
 
 use fleetune_shared::{Device, GpuFamily, JobId};
 
 use super::{Agent, Job, State};
 pub(crate) use crate::calibration::WorkKind;
 use crate::calibration::{
-    CARDS_MAX, FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats,
-    ValidationWork, fingerprint,
+    CARDS_MAX, FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, SpeedFit, SpeedSummary, ValidationWork,
+    fingerprint,
 };
 
 /// Factor by which placement overrates an untried card, so that it gets a job.
@@ -53,15 +52,11 @@ pub(crate) struct CardSpeed {
     /// Speed that placement counts on. It is too high for an untried card.
     placement_speed: f64,
     is_untried: bool,
-    /// Whether it or another card of its model has timings.
-    is_fitted: bool,
     family: GpuFamily,
     /// Group of the cards with which it was compared.
     group: Option<usize>,
     /// Milliseconds for a unit of any work on text, at speed 1.
     text_unit_ms: Option<f64>,
-    /// [`Agent::speed`], which answers without timings.
-    finished: Option<Speed>,
 }
 
 /// Cost of some work.
@@ -126,10 +121,13 @@ impl State {
         Some(self.job(id)?.work_kind())
     }
 
-    /// Gives a state without a log the [summary](SpeedModel::summary) of a fleet.
-    pub(crate) fn set_speed_summary(&mut self, summary: ThroughputStats) {
-        self.speeds = summary.into();
-        self.is_from_views = true;
+    /// Gives a state without a log the speeds of a fleet, each times the `factor` of its GPU model.
+    pub(crate) fn set_speed_summary(
+        &mut self,
+        summary: &SpeedSummary,
+        factor: impl Fn(GpuFamily) -> f64,
+    ) {
+        self.timings.set_fit(summary.fit(factor));
     }
 
     /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
@@ -185,7 +183,7 @@ impl Job {
 }
 
 impl<'a> SpeedModel<'a> {
-    /// Returns whether nothing was timed yet. All cards then have speed 1.
+    /// Returns whether no card has timings of its own.
     pub(crate) fn is_empty(self) -> bool {
         self.fit.speeds.cards.is_empty()
     }
@@ -213,11 +211,9 @@ impl<'a> SpeedModel<'a> {
             evidence: self.evidence(0, group, agent.family),
             placement_speed: if is_untried { assumed_speed * OPTIMISM } else { speed },
             is_untried,
-            is_fitted: fitted.is_some(),
             family: agent.family,
             group,
             text_unit_ms: fitted.and(self.fit.costs.any_text).map(|cost| cost.unit_ms),
-            finished: Speed::per_second(agent.speed),
         }
     }
 
@@ -236,8 +232,7 @@ impl<'a> SpeedModel<'a> {
     }
 
     pub(crate) fn cost(self, kind: WorkKind) -> WorkCost<'a> {
-        let fitted =
-            kind.key.and_then(|key| self.fit.costs.cost(key, &self.fit.speeds, &self.state.speeds));
+        let fitted = kind.key.and_then(|key| self.fit.costs.cost(key));
         WorkCost { model: self, kind, fitted }
     }
 
@@ -259,12 +254,8 @@ impl<'a> SpeedModel<'a> {
         self.card(agent).ms_at_most(work)
     }
 
-    /// Returns the speed of each kind of job on each GPU model, without validation answers. It names
-    /// no agent, job or data.
-    pub(crate) fn summary(self) -> ThroughputStats {
-        let mut summary = ThroughputStats::clone(&self.state.speeds);
-        self.fit.costs.summarize(&self.fit.speeds, &mut summary);
-        summary
+    pub(crate) fn summary(self) -> SpeedSummary {
+        SpeedSummary::of(self.fit)
     }
 
     /// Returns how well a card is known relative to the cards of `group`.
@@ -307,10 +298,7 @@ impl CardSpeed {
 
     /// Returns the duration of any job on text with at most `work` × 10⁶ parameters × tokens.
     pub(crate) fn ms_at_most(self, work: Option<u64>) -> Option<u64> {
-        match self.text_unit_ms {
-            Some(unit_ms) => Some((work? as f64 * unit_ms / self.speed) as u64),
-            None => Some(self.finished?.whole_ms(work?)),
-        }
+        Some((work? as f64 * self.text_unit_ms? / self.speed) as u64)
     }
 }
 
@@ -318,24 +306,18 @@ impl WorkCost<'_> {
     /// Returns the milliseconds for a step with its share of validation answers, alone on a card;
     /// `None` if nothing comparable has run.
     pub(crate) fn step_ms(self, card: CardSpeed) -> Option<f64> {
-        Some(self.known_step_ms(card)? * self.added_validation(card).factor(card.family.device))
+        Some(self.known_step_ms(card)? * self.added_validation().factor(card.family.device))
     }
 
-    /// Returns the validation answers that [`Self::known_step_ms`] lacks. The averages of finished
-    /// jobs include theirs.
-    fn added_validation(self, card: CardSpeed) -> ValidationWork {
-        let is_summary = self.model.state.is_from_views;
-        let is_lacking = self.fitted_on(card).map_or(is_summary, |cost| cost.lacks_validation);
+    /// Returns the validation answers that [`Self::known_step_ms`] lacks.
+    fn added_validation(self) -> ValidationWork {
+        let is_lacking = self.fitted.is_some_and(|cost| cost.lacks_validation);
         if is_lacking { self.kind.validation } else { ValidationWork::default() }
     }
 
     /// Returns the milliseconds for a step by the work that has run.
     fn known_step_ms(self, card: CardSpeed) -> Option<f64> {
-        let unit_ms = match self.fitted_on(card) {
-            Some(cost) => cost.unit_ms / card.speed,
-            None => self.finished(card)?.unit_ms(),
-        };
-        Some(unit_ms * self.kind.step_units())
+        Some(self.fitted?.unit_ms / card.speed * self.kind.step_units())
     }
 
     /// Returns the mean steps of an attempt of the same work, for a job whose own are unknown.
@@ -359,9 +341,9 @@ impl WorkCost<'_> {
         self.fitted.map_or(0, |cost| cost.restart_ms)
     }
 
-    /// Returns the time of a download of the whole base.
+    /// Returns the time of a download of the whole base. A client's durations leave it out.
     pub(crate) fn fetch_ms(self) -> u64 {
-        transfer_ms(self.kind.base_bytes)
+        if self.model.state.is_from_views { 0 } else { transfer_ms(self.kind.base_bytes) }
     }
 
     /// Returns the same, or 0 if the agent caches the base.
@@ -372,11 +354,8 @@ impl WorkCost<'_> {
 
     /// Returns how well a card is known relative to those that have run such work.
     pub(crate) fn evidence(self, card: CardSpeed) -> Evidence {
-        match self.fitted.map(|cost| cost.group) {
-            Some(Some(group)) => self.model.evidence(group, card.group, card.family),
-            None if self.finished_on_model(card).is_some() => Evidence::GpuModel,
-            _ => Evidence::Assumed,
-        }
+        let group = self.fitted.and_then(|cost| cost.group);
+        group.map_or(Evidence::Assumed, |group| self.model.evidence(group, card.group, card.family))
     }
 
     /// Returns the standard deviation of the logarithm of a step's time between attempts.
@@ -398,25 +377,9 @@ impl WorkCost<'_> {
         others: u32,
     ) -> Option<JobTime> {
         let evidence = self.evidence(card);
-        let (validation, device) = (self.added_validation(card), card.family.device);
+        let (validation, device) = (self.added_validation(), card.family.device);
         // An attempt answers once more: before its first step, or at the pause that ends it.
         let answers_ms = (self.known_step_ms(card)? * validation.evaluation_steps(device)) as u64;
-        if self.fitted_on(card).is_none() {
-            // The speed of finished jobs includes the other parts.
-            let units = self.kind.units(steps);
-            let known_ms = match self.finished_on_model(card) {
-                Some(speed) => speed.duration_ms(units),
-                None => self.finished_on_card(card)?.whole_ms(units),
-            };
-            let run_ms = (known_ms as f64 * validation.factor(device)) as u64;
-            return Some(JobTime {
-                start_ms: answers_ms,
-                fetch_ms: 0,
-                run_ms,
-                sharing_ms: 0,
-                evidence,
-            });
-        }
         let run_ms = (self.step_ms(card)? * steps as f64).round() as u64;
         Some(JobTime {
             // A timed start may include such answers.
@@ -426,23 +389,6 @@ impl WorkCost<'_> {
             sharing_ms: run_ms.saturating_mul(u64::from(others)),
             evidence,
         })
-    }
-
-    /// Returns the fitted cost, unless only finished jobs tell the speed of the card.
-    fn fitted_on(self, card: CardSpeed) -> Option<FittedCost> {
-        self.fitted.filter(|_| card.is_fitted || self.finished(card).is_none())
-    }
-
-    fn finished(self, card: CardSpeed) -> Option<Speed> {
-        self.finished_on_model(card).or_else(|| self.finished_on_card(card))
-    }
-
-    fn finished_on_model(self, card: CardSpeed) -> Option<Speed> {
-        self.model.state.speeds.of_job(card.family, self.kind.key?.job_key())
-    }
-
-    fn finished_on_card(self, card: CardSpeed) -> Option<Speed> {
-        self.kind.key.filter(|key| key.job_key().is_text()).and(card.finished)
     }
 }
 

@@ -98,16 +98,13 @@ fn jobs_with_images_learn_from_each_other_and_leave_text_alone() {
         let attempt = fleet.job(job).attempt.0;
         fleet.report(job, attempt, "one", Report::Started { steps_total: 10 });
         fleet.wait(seconds * 1000);
-        let mut report = took(peak_gib, Some((1024, 4.0)));
-        if let Report::Finished { summary, .. } = &mut report {
-            summary.tokens_per_second = 100.0;
-        }
+        let report = took(peak_gib, Some((1024, 4.0)));
         assert!(fleet.report(job, attempt, "one", report).reply.is_ok());
         (share, expected)
     };
     let (frozen, trained) = (Some(""), Some("freeze_vision_tower: false"));
     assert_eq!(run(frozen, 5.0, 30), (100, None));
-    assert_eq!(run(None, 4.0, 10), (100, None), "neither the kind nor the agent has a speed");
+    assert_eq!(run(None, 4.0, 10), (100, None), "no work on text was timed");
     assert_eq!(run(frozen, 5.0, 30), (127, Some(30)));
     assert_eq!(run(None, 4.0, 10), (100, Some(10)));
     assert_eq!(run(trained, 2.0, 60), (100, None));

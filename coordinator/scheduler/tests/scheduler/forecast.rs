@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scenario::{Fleet, asks, finished, name, needs, of, offer};
+use crate::speed::measure;
 use fleetune_scheduler::placement::{Forecast, Start};
-use fleetune_scheduler::state::{Command, Report, Submitted};
+use fleetune_scheduler::state::{Command, Submitted};
 use fleetune_shared::{Availability, JobId, JobSpec, Offer};
 use proptest::prelude::*;
 
@@ -17,12 +18,8 @@ fn fleet(gpus: &[(&str, Offer)]) -> Fleet {
     for (agent, offer) in gpus {
         fleet.join_with(agent, offer.clone(), &[]);
     }
-    let measured = fleet.submit(lasting(1.0, 1));
-    fleet.settle();
-    let agent = fleet.place(measured).expect("placed").to_owned();
-    assert!(fleet.report(measured, 1, &agent, Report::Started { steps_total: 1 }).reply.is_ok());
-    fleet.wait(MINUTE);
-    fleet.finish(measured);
+    let agents = Vec::from_iter(gpus.iter().map(|(agent, _)| *agent));
+    measure(&mut fleet, &agents, &lasting(1.0, 10), 10 * MINUTE);
     fleet
 }
 
@@ -76,15 +73,15 @@ fn last_job_of_a_long_queue_has_a_start_time() {
 #[test]
 fn jobs_side_by_side_are_reckoned_with_slots_and_memory() {
     let mut two = fleet(&[("two", slots(20.0, 2))]);
-    // The first two jobs run concurrently for 10 and 20 minutes. The third starts after the first.
-    // The wide job needs the whole GPU.
+    // A job that starts beside another takes twice as long, so the first two end after 10 and 40
+    // minutes. The wide job needs the whole GPU, and the last one ends before it starts.
     let _short = two.submit(lasting(4.0, 10));
     let _long = two.submit(lasting(4.0, 20));
     let third = two.submit(lasting(4.0, 5));
     let wide = two.submit(lasting(18.0, 5));
     let last = two.submit(lasting(4.0, 5));
     two.settle();
-    assert_eq!([third, wide, last].map(|id| minutes(&two, id)), [10, 20, 25]);
+    assert_eq!([third, wide, last].map(|id| minutes(&two, id)), [10, 40, 20]);
 }
 
 #[test]

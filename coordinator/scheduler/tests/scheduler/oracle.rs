@@ -1,5 +1,5 @@
 //! Comparison of the planner with a simple implementation of the same rules without indexes, on
-//! random fleets.
+//! random fleets. They have no timings, so no job is backfilled by its duration.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,6 @@ struct GpuCapacity<'a> {
     slots_later: u32,
     slots_max: u32,
     held: bool,
-    start_ms: Option<u64>,
     words: BTreeSet<String>,
 }
 
@@ -114,7 +113,6 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
                 slots_later: slots,
                 slots_max: slots,
                 held: false,
-                start_ms: None,
                 words: held.iter().filter_map(|j| word(j)).collect(),
             }
         })
@@ -145,23 +143,16 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
         }
         let avoided = avoided(state, &capacities, job, now_ms);
         let takes = |capacity: &GpuCapacity<'_>| {
-            let bytes = need(state, capacity, job)
-                .filter(|n| *n <= capacity.now && capacity.slots_now > 0)?;
-            if word(job).is_some_and(|w| capacity.words.contains(&w)) {
-                return None;
-            }
-            if bytes <= capacity.later && capacity.slots_later > 0 {
-                return Some(false);
-            }
-            let work = job.spec.common().work_max().and_then(u64::checked_next_power_of_two);
-            let ends = now_ms + capacity.agent.ms_at_most(work)?;
-            (capacity.held && capacity.start_ms.is_some_and(|start| ends <= start)).then_some(true)
+            need(state, capacity, job).is_some_and(|n| n <= capacity.now.min(capacity.later))
+                && capacity.slots_now > 0
+                && capacity.slots_later > 0
+                && word(job).is_none_or(|w| !capacity.words.contains(&w))
         };
         let keeps = |capacity: &GpuCapacity<'_>| {
             job.spec.base().is_some_and(|base| capacity.agent.offer.blobs_cached.contains(&base))
         };
-        let takers = (0..capacities.len())
-            .filter(|i| !avoided.contains(i) && takes(&capacities[*i]).is_some());
+        let takers =
+            (0..capacities.len()).filter(|i| !avoided.contains(i) && takes(&capacities[*i]));
         let best = takers.min_by_key(|i| {
             let capacity = &capacities[*i];
             let shared = capacity.slots_now < capacity.slots_max;
@@ -169,16 +160,13 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             (shared, tier, !keeps(capacity), capacity.now, *i)
         });
         if let Some(at) = best {
-            let passing = takes(&capacities[at]).unwrap();
             let bytes = need(state, &capacities[at], job).unwrap();
             let capacity = &mut capacities[at];
             capacity.now -= bytes;
             capacity.slots_now -= 1;
-            if !passing {
-                placed.push((commands.len(), job, at));
-                capacity.later -= bytes;
-                capacity.slots_later -= 1;
-            }
+            placed.push((commands.len(), job, at));
+            capacity.later -= bytes;
+            capacity.slots_later -= 1;
             capacity.words.extend(word(job));
             holders.push(&job.spec.user);
             *given.entry(&job.spec.user).or_default() += (bytes >> 20).max(1) * 3600;
@@ -209,14 +197,11 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
                 )
             });
         let Some(at) = held else { continue };
-        let start = start(at);
         let bytes = need(state, &capacities[at], job).unwrap();
         let capacity = &mut capacities[at];
         capacity.later -= bytes;
         capacity.slots_later -= 1;
-        if !capacity.held {
-            (capacity.held, capacity.start_ms) = (true, start);
-        }
+        capacity.held = true;
         holds += 1;
         holders.push(&job.spec.user);
         commands.extend(preemptions(state, &capacities, job, now_ms, &mut asked, &mut searches));
@@ -423,7 +408,6 @@ fn play(fleet: &mut Fleet, event: &Event) {
                     let mut report = crate::scenario::finished();
                     if let fleetune_scheduler::state::Report::Finished { summary, .. } = &mut report
                     {
-                        summary.tokens_per_second = 100.0 * id.0 as f64;
                         // Some jobs use more memory than estimated, others less.
                         let estimate = fleet.job(id).spec.common().estimates[&Device::Cpu];
                         let tokens = 1024;

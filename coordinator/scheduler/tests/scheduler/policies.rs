@@ -5,12 +5,13 @@ mod limits;
 mod repos;
 pub(crate) mod servers;
 
-use crate::scenario::{Fleet, asks, finished, gpu, is_queued, name, needs, of, offer, urgent};
+use crate::scenario::{Fleet, asks, gpu, is_queued, name, needs, of, offer, urgent};
+use crate::speed::measure;
 use fleetune_scheduler::state::stored::read_command;
 use fleetune_scheduler::state::{Command, Effect, Refusal, State, StopReason, Submitted};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{
-    ArtifactFile, Attempt, BlobHash, ByteSize, Input, InputRole, JobSpec, Offer, TrainSummary,
+    ArtifactFile, Attempt, BlobHash, ByteSize, Input, InputRole, JobSpec, Offer,
 };
 
 const MINUTE: u64 = 60_000;
@@ -358,15 +359,9 @@ fn among_equals_the_gpu_that_keeps_the_base_goes_first() {
 /// Returns a full GPU whose job has a known end, and a job that waits for it.
 fn paced() -> (Fleet, fleetune_shared::JobId) {
     let mut fleet = Fleet::with(&[("one", 20.0)]);
-    // The first job measures the speed of the GPU: 1000 tokens per second for a model with 1.2
-    // billion parameters.
-    let first = fleet.submit(needs(10.0));
-    fleet.settle();
-    let mut report = finished();
-    if let fleetune_scheduler::state::Report::Finished { summary, .. } = &mut report {
-        **summary = TrainSummary { tokens_per_second: 1000.0, ..TrainSummary::default() };
-    }
-    fleet.report(first, 1, "one", report);
+    // The GPU computes 1000 tokens per second.
+    let first = asks(1.0, "max_steps: 10\nper_device_train_batch_size: 1");
+    measure(&mut fleet, &["one"], &first, 10_240);
     let running = fleet.submit(needs(10.0));
     fleet.settle();
     fleet.start(running);

@@ -10,6 +10,7 @@ use fleetune_scheduler::ends::measured_speeds;
 use fleetune_scheduler::ends::planned::durations;
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::state::speed::relative_speed;
+use fleetune_scheduler::state::stored::read_entry;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
     ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer, Recipe,
@@ -59,6 +60,15 @@ fn run(fleet: &mut Fleet, agent: &str, spec: JobSpec, seconds: u64) {
     let job = begin(fleet, agent, spec);
     fleet.wait(seconds * 1000);
     fleet.finish(job);
+}
+
+/// Runs `spec` on all `agents` at once for `ms`. The leader logs these timings in any fleet.
+pub(crate) fn measure(fleet: &mut Fleet, agents: &[&str], spec: &JobSpec, ms: u64) {
+    let version = std::mem::replace(&mut fleet.version, env!("CARGO_PKG_VERSION"));
+    let jobs = Vec::from_iter(agents.iter().map(|agent| begin(fleet, agent, spec.clone())));
+    fleet.wait(ms);
+    jobs.into_iter().for_each(|job| fleet.finish(job));
+    fleet.version = version;
 }
 
 /// Runs a job whose trainer reports its tokens per second.
@@ -338,14 +348,12 @@ fn cards_without_common_work_are_ranked_alike_whichever_has_reported_last() {
 }
 
 #[test]
-fn the_first_timing_after_an_upgrade_keeps_the_speeds_of_other_models() {
-    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
-    let current = std::mem::replace(&mut fleet.version, "0.5.0");
-    run(&mut fleet, "a", work(""), 250);
-    fleet.version = current;
-    run(&mut fleet, "b", work(""), 100);
-    assert_eq!(percents(&fleet.state), [0, 100]);
-    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(250_000));
+fn work_that_generates_answers_times_other_work_only_until_that_has_run() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    run(&mut fleet, "a", work("task: grpo\nrewards: [{expression: '1', name: one}]"), 1_000);
+    assert!(expected_ms(&mut fleet, "a", work("")).is_some());
+    run(&mut fleet, "a", work("max_length: 512"), 100);
+    assert_eq!(expected_ms(&mut fleet, "a", work("max_length: 2048")), Some(400_000));
 }
 
 #[test]
@@ -377,9 +385,6 @@ fn checkpoints_tell_all_speeds_before_a_job_ends() {
     }
     fleet.release(jobs[0]);
     assert_eq!(percents(&fleet.state), [20, 40, 60, 80, 100, 100, 40, 20]);
-    let family = fleet.state.agents().next().unwrap().family;
-    let told = measured_speeds(&fleet.state).of(family, EstimateKey::of(&trial(0))).unwrap();
-    assert_eq!(told.duration_ms(trial(0).work_of(3).unwrap()), 600_000, "the median card");
 }
 
 #[test]
@@ -397,20 +402,18 @@ fn max_length_changes_a_duration_only_if_rows_reach_it() {
 }
 
 #[test]
-fn clients_get_the_mean_speed_of_tasks_without_their_starts() {
-    let mut fleet = fleet(&[("a", 10.0)]);
-    let spec = |task: &str| work(&format!("task: {task}\nmax_length: 512"));
-    for (task, run_ms) in [("sft", 10_000), ("dpo", 40_000)] {
-        let job = assign(&mut fleet, "a", spec(task));
+fn clients_get_the_median_card_without_its_start_also_for_another_task() {
+    let mut fleet = fleet(&[]);
+    for (agent, run_ms) in [("a", 50_000), ("b", 100_000), ("c", 400_000)] {
+        fleet.join_with(agent, gpu(24.0), &[]);
+        let job = assign(&mut fleet, agent, work(ROWS));
         fleet.wait(60_000);
         fleet.start(job);
         fleet.wait(run_ms);
         fleet.finish(job);
     }
-    let family = fleet.state.agents().next().unwrap().family;
-    let told = measured_speeds(&fleet.state).of(family, EstimateKey::of(&spec("sft"))).unwrap();
-    let ms = told.duration_ms(spec("sft").work_of(1_000).unwrap());
-    assert!(ms.abs_diff(2_000_000) < 2_000, "{ms}");
+    assert_eq!(planned_seconds(&fleet, work(ROWS)), 100);
+    assert_eq!(planned_seconds(&fleet, work(&format!("{ROWS}\ntask: dpo"))), 100);
 }
 
 #[test]
@@ -502,16 +505,27 @@ fn timings_are_bounded_and_survive_the_log_and_a_snapshot() {
 }
 
 #[test]
-fn a_stored_report_without_a_timing_adds_none() {
+fn the_average_speeds_of_a_release_are_dropped() {
     let mut fleet = fleet(&[("a", 10.0)]);
     let job = begin(&mut fleet, "a", work(""));
     fleet.wait(100_000);
     let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
     let entry =
         fleet.state.decide(Command::Report { agent, job, attempt, report: finished(), now_ms });
+    let (family, key) = (fleet.state.agents().next().unwrap().family, EstimateKey::of(&work("")));
+    let mut released = json!(entry);
+    let changes = released.as_object_mut().unwrap().shift_remove("changes").unwrap();
+    released["command"] = changes[0]["report"].clone();
+    released["command"]["command"] = json!("report");
+    released["consequences"]["speed"] = json!([family, key, 800]);
+    assert_eq!(read_entry(released.to_string().as_bytes()).unwrap(), entry);
+
     fleet.state.apply_entry(entry).reply.unwrap();
-    assert!(json!(fleet.state).get("timings").is_none());
-    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));
+    let mut snapshot = json!(fleet.state);
+    snapshot["agents"]["a"]["speed"] = json!(800);
+    snapshot["speeds"] = json!([{"family": family, "speed": 800, "at": 1}]);
+    assert_eq!(serde_json::from_value::<State>(snapshot).unwrap(), fleet.state);
+    assert_eq!(expected_ms(&mut fleet, "a", work("")), None);
 }
 
 /// Steps of 1,000 tokens. A GPU takes 20 for a pass, and 200 for the forward pass of a row.
@@ -543,7 +557,7 @@ fn planned_seconds(fleet: &Fleet, spec: JobSpec) -> u64 {
     let work = StageWork::Job { spec: Box::new(spec) };
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
-    let speeds = measured_speeds(&fleet.state);
+    let speeds = serde_json::from_value(json!(measured_speeds(&fleet.state))).unwrap();
     let found = durations(
         &IdleFleet::of_agents(&agents),
         &speeds,

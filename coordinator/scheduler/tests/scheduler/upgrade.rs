@@ -33,12 +33,13 @@ fn stored(commit: &str) -> StoredLog {
 }
 
 /// Returns a state without the stored replies to retries, and without the fields that the release
-/// did not have. Release 7ebb097 worded its own messages differently.
+/// did not have or predicted from its average speeds. Release 7ebb097 worded its own messages differently.
 fn comparable(release: Release, state: &State) -> Value {
     let mut state = with_whole_jobs(state);
     for key in ["requests", "next_answer", "fenced"] {
         state[key].take();
     }
+    clear(&mut state["jobs"], "ends_ms");
     if release == Release::First {
         for job in state["jobs"].as_object_mut().unwrap().values_mut() {
             job.pointer_mut("/failure/message").map(Value::take);
@@ -48,6 +49,16 @@ fn comparable(release: Release, state: &State) -> Value {
         }
     }
     state
+}
+
+/// Sets a key to `null` in all nested objects that have it.
+fn clear(value: &mut Value, key: &str) {
+    for (name, inner) in value.as_object_mut().into_iter().flatten() {
+        if name == key {
+            inner.take();
+        }
+        clear(inner, key);
+    }
 }
 
 /// Panics at the first difference, with its path.
@@ -79,7 +90,10 @@ fn assert_replays(release: Release, commit: &str) -> State {
     }
     assert!(expected.jobs().any(|job| job.machine_failures == 5 && job.phase == Phase::Failed));
     assert!(!expected.corrections().is_empty());
-    assert_numbers_kept(&serde_json::from_slice(end).unwrap(), &with_whole_jobs(&expected));
+    let mut kept: Value = serde_json::from_slice(end).unwrap();
+    clear(&mut kept, "speeds");
+    clear(&mut kept["agents"], "speed");
+    assert_numbers_kept(&kept, &with_whole_jobs(&expected));
     expected
 }
 

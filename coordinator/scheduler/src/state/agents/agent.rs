@@ -25,9 +25,6 @@ pub struct Agent {
     pub paused: bool,
     /// `false` after more than one lease of silence.
     pub present: bool,
-    /// Average speed of its finished jobs, in 10⁶ parameters × tokens per second; 0 before the first.
-    #[serde(default)]
-    pub speed: u64,
     /// Fleetune version; empty in old logs.
     #[serde(default)]
     pub version: String,

@@ -130,7 +130,6 @@ impl RecentGpu {
             draining: false,
             paused: false,
             present: false,
-            speed: 0,
             health: Health::default(),
             allocations: Allocations::default(),
             ..agent.clone()

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use super::uptime::ClockReading;
-use crate::calibration::{EstimateKey, ImageKey, Key, Sample, Speed, TimingChange};
+use crate::calibration::{ImageKey, Key, Sample, TimingChange};
 use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
 use crate::state::jobs::faults::retry_after_ms;
 use crate::state::queue::admission;
@@ -90,9 +90,7 @@ pub(in crate::state) struct Placement {
 pub(in crate::state) struct Consequences {
     /// Measured memory for the calibration.
     pub(in crate::state) sample: Option<(Key, Sample)>,
-    /// Measured speed of a run that has finished.
-    pub(in crate::state) speed: Option<(GpuFamily, EstimateKey, Speed)>,
-    /// The rest of the keys of `sample` and `speed`, for a job with images.
+    /// The rest of the key of `sample`, for a job with images.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) images: Option<ImageKey>,
     /// Key and model of the card, and the change of its timings.
@@ -251,13 +249,11 @@ impl State {
         let has_finished = matches!(report, Report::Finished { .. });
         let is_machine_failure =
             matches!(report, Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, .. });
-        let has_plain_steps = !job.may_stream() && !job.work_kind().is_int8();
         let serves = job.spec.kind().serves() && matches!(job.phase, Phase::Running(_));
         let served_ms =
             job.progress.filter(|_| serves).map_or(0, |it| now_ms.saturating_sub(it.began.1));
         Consequences {
             sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
-            speed: job.speed(now_ms).filter(|_| has_finished && has_plain_steps),
             images: job.spec.estimate_key().and_then(|key| key.images),
             timing: None,
             work_hash: has_finished.then(|| job.work_hash()),

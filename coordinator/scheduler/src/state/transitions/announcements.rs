@@ -44,7 +44,6 @@ pub fn announced(state: &State, user: &str, said: Announcement) -> Result<Autosc
         draining: false,
         paused: false,
         present: false,
-        speed: 0,
         version: env!("CARGO_PKG_VERSION").into(),
         protocol: Some(PROTOCOL),
         joined_ms: 0,

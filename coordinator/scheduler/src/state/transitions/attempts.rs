@@ -2,7 +2,6 @@
 
 use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId};
 
-use crate::calibration::JobKey;
 use crate::oom_retry::RetryDecision;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::entry::{Consequences, Placement};
@@ -146,9 +145,6 @@ impl State {
         if let Some((card, family, change)) = decided.timing.as_deref() {
             self.timings.apply(*card, *family, change.clone());
         }
-        if let Some((family, text, speed)) = decided.speed {
-            self.speeds.record_job(family, JobKey { text, images: decided.images }, speed);
-        }
         let mut effects = vec![Effect::JobChanged(id)];
         let here = self.agents.get_mut(agent);
         let mut unreadable = None;
@@ -167,13 +163,9 @@ impl State {
                 }
                 effects.push(Effect::BlobsReleased(id));
             }
-            Report::Finished { summary, .. } => {
+            Report::Finished { .. } => {
                 if let Some(here) = here {
                     here.health = Health::default();
-                    // The pace of a loop depends on its script, and images cost more than their tokens.
-                    if !job.spec.kind().is_scripted() && decided.images.is_none() {
-                        here.record_speed(job.spec.model(), summary);
-                    }
                 }
                 effects.extend([Effect::BlobsReleased(id), Effect::Replan]);
             }

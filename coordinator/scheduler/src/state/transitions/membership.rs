@@ -64,7 +64,6 @@ impl State {
                     draining: false,
                     paused: false,
                     present: true,
-                    speed: 0,
                     version: String::new(),
                     protocol: None,
                     joined_ms: 0,

@@ -194,7 +194,7 @@ impl State {
     fn begin_afresh(&mut self, name: &AgentName, has_other_gpu: bool) -> Vec<Effect> {
         let now_ms = self.clock_ms;
         let Some(agent) = self.agents.get_mut(name) else { return Vec::new() };
-        (agent.draining, agent.paused, agent.speed) = (false, false, 0);
+        (agent.draining, agent.paused) = (false, false);
         agent.health = Health::default();
         let mut effects = vec![Effect::Replan];
         let avoiding = self.avoiding_jobs().filter(|job| job.avoids.contains_key(name));

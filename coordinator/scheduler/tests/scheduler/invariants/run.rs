@@ -224,7 +224,7 @@ impl<'a> Run<'a> {
         }
         let state = &self.fleet.state;
         let now = state.agent(&own).unwrap();
-        assert_eq!((now.draining, now.paused, now.speed), (false, false, 0));
+        assert_eq!((now.draining, now.paused), (false, false));
         assert_eq!(now.health, Health::default());
         assert!(state.jobs().all(|job| job.is_final() || !job.avoids.contains_key(&own)));
         let has_other_gpu = before.as_ref().is_some_and(|it| it.offer.gpu != now.offer.gpu);

@@ -11,7 +11,7 @@ use fleetune_scheduler::state::bookings::invariants::check_bookings;
 use fleetune_scheduler::state::bookings::rules::admit_booking;
 use fleetune_scheduler::state::lent_hours::has_other_hours;
 use fleetune_scheduler::state::log::record_change::RecordChange;
-use fleetune_scheduler::state::{Command, Effect, Report, State};
+use fleetune_scheduler::state::{Command, Effect, State};
 use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime};
 use fleetune_shared::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView,
@@ -23,7 +23,8 @@ use fleetune_shared::{
 };
 
 use crate::policies::{DAY, HOUR, MINUTE, fleet};
-use crate::scenario::{Fleet, GIB, LEASE_MS, asks, finished, gpu, name, needs, of, offer};
+use crate::scenario::{Fleet, GIB, LEASE_MS, asks, gpu, name, needs, of, offer};
+use crate::speed::measure;
 
 pub(crate) fn bookable(offer: Offer) -> Offer {
     Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer }
@@ -353,13 +354,8 @@ fn demand_counts_jobs_beside_bookings_as_the_planner_places_them() {
 fn a_job_overtakes_a_booking_by_an_expected_end_but_not_by_a_time_limit() {
     let mut fleet = fleet(&[("a", bookable(offer(20.0)))]);
     fleet.limit(None, Limits { job_ms_max: Some(10 * HOUR), ..Limits::default() });
-    let first = fleet.submit(needs(10.0));
-    settle(&mut fleet);
-    let mut report = finished();
-    if let Report::Finished { summary, .. } = &mut report {
-        summary.tokens_per_second = 1000.0;
-    }
-    fleet.report(first, 1, "a", report);
+    let first = asks(1.0, "max_steps: 10\nper_device_train_batch_size: 1");
+    measure(&mut fleet, &["a"], &first, 10_240);
     let running = fleet.submit(needs(10.0));
     settle(&mut fleet);
     book(&mut fleet, BookingRequest { priority: 1, ..hours("ann", 1) });

@@ -29,6 +29,19 @@ const CONVERTED: [(&str, &str); 6] = [
     ("Work::train.recipe: Box<Recipe>", "Work::train.recipe: Box<Recipe> #with"),
 ];
 
+/// Lines of releases whose data is dropped as it is read: the average speeds of finished jobs.
+const DROPPED: [&str; 9] = [
+    "Agent.speed: u64 #default",
+    "Consequences.speed: Option<(GpuFamily, EstimateKey, Speed)>",
+    "Entry.estimate_key: EstimateKey #flatten",
+    "Entry.family: GpuFamily",
+    "Entry.speed: Speed",
+    "Speed #transparent",
+    "Speed.0: u64",
+    "State.speeds: CloneOnWrite<ThroughputStats>",
+    r#"ThroughputStats #from = "Vec<Entry>" #into = "Vec<Entry>""#,
+];
+
 #[test]
 fn the_stored_schema_loses_nothing_and_grows_only_with_its_number() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
@@ -41,7 +54,7 @@ fn the_stored_schema_loses_nothing_and_grows_only_with_its_number() {
             recorded.extend(text.lines().map(str::to_owned));
             continue;
         }
-        for line in text.lines() {
+        for line in text.lines().filter(|line| !DROPPED.contains(line)) {
             let reader = CONVERTED.iter().find(|(old, _)| *old == line).map_or(line, |it| it.1);
             assert!(added.remove(reader), "stored data has `{line}`, which is gone or changed");
         }

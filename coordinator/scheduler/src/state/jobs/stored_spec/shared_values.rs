@@ -154,10 +154,4 @@ impl StoredSpec {
     pub fn steps(&self) -> Option<u64> {
         self.common.spec.steps()
     }
-
-    /// See [`fleetune_shared::JobSpec::work_of`].
-    #[must_use]
-    pub fn work_of(&self, steps: u64) -> Option<u64> {
-        self.common.spec.work_of(steps)
-    }
 }

@@ -37,7 +37,7 @@ fn running() -> (Fleet, JobId) {
 
 fn idle() -> (Fleet, JobId) {
     let (mut fleet, job) = running();
-    let summary = Box::new(TrainSummary { tokens_per_second: 1e6, ..TrainSummary::default() });
+    let summary = Box::default();
     fleet.report(job, 1, "one", Report::Finished { artifact: checkpoint(1, 2), summary });
     (fleet, job)
 }
@@ -68,7 +68,6 @@ fn a_loop_has_no_predicted_end_and_its_commands_order_the_checkpoints_of_a_step(
 #[test]
 fn an_idle_loop_costs_nothing_and_waits_for_a_gpu_when_it_wakes() {
     let (mut fleet, job) = idle();
-    assert_eq!(fleet.state.agents().next().unwrap().speed, 0);
     let other = fleet.submit(needs(8.0));
     fleet.limit(None, Limits { job_ms_max: Some(HOUR), ..Limits::default() });
     fleet.wait(2 * HOUR);

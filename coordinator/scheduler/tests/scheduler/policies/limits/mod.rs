@@ -207,6 +207,7 @@ fn a_waiting_job_without_a_checkpoint_fails_at_a_lowered_time_limit() {
 #[test]
 fn a_job_that_is_expected_to_need_longer_is_told_so() {
     let mut fleet = fleet(&[("a", gpu(10.0))]);
+    fleet.version = env!("CARGO_PKG_VERSION");
     let measured = run(&mut fleet, "ann", asks(1.0, "max_steps: 10"));
     fleet.wait(HOUR);
     fleet.report(measured, 1, "a", finished());
