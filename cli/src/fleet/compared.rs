@@ -16,6 +16,18 @@ pub(crate) struct Compared {
     pub(crate) test_sets: Vec<TestSet>,
 }
 
+impl From<Comparison> for Compared {
+    /// Completes a comparison that the client has made. It has no baselines.
+    fn from(comparison: Comparison) -> Self {
+        Self {
+            columns: comparison.metrics.iter().map(|it| it.name.clone()).collect(),
+            warnings_brief: comparison.warnings.clone(),
+            test_sets: Vec::new(),
+            comparison,
+        }
+    }
+}
+
 impl Compared {
     pub(crate) fn study(&self) -> Study {
         Study::of(&self.comparison, &self.columns, &self.test_sets)

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
-use fleetune_scheduler::compare::versions::{Contestant, Scored};
-use fleetune_scheduler::compare::{MetricSource, Row};
+use fleetune_scheduler::compare::Row;
+use fleetune_scheduler::compare::scored::Scored;
 use fleetune_shared::JobId;
 use fleetune_shared::job_evaluation::JobEvaluation;
-use fleetune_shared::main_score::MainScore;
 use fleetune_shared::registry::{ModelName, ModelRef, TestScores};
 
 use super::comparable::read_settings;
@@ -50,23 +49,12 @@ pub(crate) async fn scored_jobs(
         Box::pin(read_settings(client, &mut evaluation)).await;
         tests.extend(TestScores::of(&job, &evaluation, BTreeMap::new()).map(|it| (job.id, it)));
     }
-    let ids = Vec::from_iter(comparison.jobs.iter().map(|row| row.id));
+    let ids = Vec::from_iter(comparison.jobs.iter().filter_map(Row::job));
     let jobs = client.readable_jobs(&ids).await?;
     let evaluations = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.evaluations)));
-    let held_out = || comparison.metrics.iter().filter(|it| it.source == MetricSource::HeldOut);
     let scored = |row: &Row| {
-        let own = evaluations.get(&row.id).copied().into_iter().flatten();
-        let validation =
-            held_out().filter_map(|it| Some((it.name.clone(), row.metrics.get(&it.name)?.value)));
-        Scored {
-            of: Contestant::Job(row.id),
-            aliases: Vec::new(),
-            from: row.name.clone(),
-            main: Some(MainScore::of_training(&comparison.metric)),
-            goal: None,
-            validation: validation.collect(),
-            tests: own.filter_map(|id| tests.get(id).cloned()).collect(),
-        }
+        let own = row.job().and_then(|id| evaluations.get(&id).copied()).into_iter().flatten();
+        Scored::of_job(comparison, row, own.filter_map(|id| tests.get(id).cloned()).collect())
     };
     Ok(comparison.jobs.iter().map(scored).collect())
 }

@@ -1,20 +1,26 @@
-//! `fleetune compare`: one line per job, one per group of seeds, and the table of test scores.
+//! `fleetune compare`: one line per job or version, one per group of seeds, and the table of test scores.
+
+use std::collections::BTreeMap;
 
 use fleetune_scheduler::compare::columns::metric_columns;
 use fleetune_scheduler::compare::study::Study;
 use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::registry::Alias;
 use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::{Device, JobId};
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
+use super::jobs::short_name;
 use super::labels::ends_apart;
 use super::phase::phase_colour;
 use super::short_table::ShortTable;
 use super::table::Field;
 use super::text::wrapped;
 use super::value_texts::{MISSING, value_text};
-use super::{Colour, Show, Style, Table, sanitize_line, shortened};
+use super::{Colour, Section, Show, Style, Table, sanitize_line, shortened, to_json};
 
 /// Maximum length of a recipe's value in a cell.
 const VALUE_CHARS_MAX: usize = 28;
@@ -22,7 +28,7 @@ const VALUE_CHARS_MAX: usize = 28;
 const GROUPS_MAX: usize = 50;
 
 /// Heading in the form that [`Table::new`] takes, and the cells below it.
-pub(super) type Column = (String, Vec<Field>);
+type Column = (String, Vec<Field>);
 
 /// A comparison with its scores by configuration.
 pub(crate) struct ComparisonReport<'a> {
@@ -38,15 +44,18 @@ impl ComparisonReport<'_> {
     /// Returns whether each job is in the mean of a group of seeds.
     fn has_only_means(&self) -> bool {
         let Comparison { jobs, groups, .. } = self.comparison;
-        let is_in_mean = |row: &Row| groups.iter().any(|group| group.jobs.contains(&row.id));
-        (1..=GROUPS_MAX).contains(&groups.len()) && jobs.iter().all(is_in_mean)
+        let is_in_mean = |id: JobId| groups.iter().any(|group| group.jobs.contains(&id));
+        (1..=GROUPS_MAX).contains(&groups.len()) && jobs.iter().filter_map(Row::job).all(is_in_mean)
     }
 
     /// Joins tables, the outcomes of the significance tests, and notes.
     fn page(&self, mut parts: Vec<String>, notes: &[String], style: Style) -> String {
         let findings = self.study.tests.iter().flat_map(|test| lines(&test.contrast.text, style));
         parts.push(Vec::from_iter(findings).join("\n"));
-        with_notes(parts, notes, style)
+        let notes = notes.iter().flat_map(|note| lines(note, style));
+        parts.push(Vec::from_iter(notes.map(|line| style.paint(Colour::Quiet, &line))).join("\n"));
+        parts.retain(|part| !part.is_empty());
+        parts.join("\n\n")
     }
 }
 
@@ -80,13 +89,27 @@ impl Show for ComparisonReport<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut value = json!(self.comparison);
-        value["study"] = json!(self.study);
-        value
+        let Self { comparison, study } = *self;
+        let is_ranked =
+            !comparison.has_versions || comparison.jobs.iter().any(|row| !row.metrics.is_empty());
+        to_json(&ComparisonJson {
+            metric: is_ranked.then_some(comparison.metric.as_str()),
+            goal: is_ranked.then_some(comparison.goal),
+            keys: &comparison.keys,
+            metrics: if is_ranked { comparison.metrics.as_slice() } else { &[] },
+            jobs: comparison.jobs.iter().filter(|row| row.job().is_some()).collect(),
+            groups: &comparison.groups,
+            study,
+            warnings: &comparison.warnings,
+            with_versions: comparison.has_versions.then(|| ModelsJson {
+                models: comparison.jobs.iter().map(ModelJson::of).collect(),
+            }),
+        })
     }
 
     fn quiet(&self) -> String {
-        Vec::from_iter(self.comparison.jobs.iter().map(|row| row.id.to_string())).join("\n")
+        Vec::from_iter(self.comparison.jobs.iter().map(|row| label(self.comparison, row)))
+            .join("\n")
     }
 }
 
@@ -94,17 +117,10 @@ fn lines(text: &str, style: Style) -> Vec<String> {
     wrapped(&sanitize_line(text), style.columns())
 }
 
-/// Joins the `parts` of a comparison that are not empty, and ends with its notes.
-pub(super) fn with_notes(mut parts: Vec<String>, notes: &[String], style: Style) -> String {
-    let notes = notes.iter().flat_map(|note| lines(note, style));
-    parts.push(Vec::from_iter(notes.map(|line| style.paint(Colour::Quiet, &line))).join("\n"));
-    parts.retain(|part| !part.is_empty());
-    parts.join("\n\n")
-}
-
-/// Returns the heading of the metric at `index`. A narrow terminal keeps only the first, which ranks.
-pub(super) fn metric_heading(index: usize, metric: &Metric) -> String {
-    format!("{}{}", if index == 0 { ">" } else { "?>" }, metric.name)
+/// Returns the number of a row's job, or beside versions the row's reference.
+fn label(comparison: &Comparison, row: &Row) -> String {
+    let number = row.job().filter(|_| !comparison.has_versions);
+    number.map_or_else(|| row.of.to_string(), |id| id.to_string())
 }
 
 /// Iterates over the metrics that have a column.
@@ -116,43 +132,45 @@ fn shown_metrics(comparison: &Comparison) -> impl Iterator<Item = &Metric> {
 
 /// Returns the use of tools in a job's validation.
 fn tool_use(row: &Row) -> Option<ToolUse> {
-    ToolUse::read(|name| Some(row.metrics.get(&format!("eval_{name}"))?.value))
+    ToolUse::read(|name| row.score(&format!("eval_{name}")))
 }
 
-/// Returns the table of jobs, and the columns for which the terminal is too narrow.
+/// Returns the table of jobs and versions, and the columns for which the terminal is too narrow.
 fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
     let rows = &comparison.jobs;
     let column = |heading: &str, cell: &dyn Fn(&Row) -> Field| -> Column {
         (sanitize_line(heading), rows.iter().map(cell).collect())
     };
-    let mut first = vec![
-        column("job", &|row| row.id.to_string().into()),
-        column("status", &|row| match row.status.as_str() {
-            "stopped" => Field::new("stopped", Colour::Waiting),
-            status => Field::new(sanitize_line(status), phase_colour(row.phase)),
-        }),
-    ];
+    let heading = if comparison.has_versions { "model" } else { "job" };
+    let mut first = vec![column(heading, &|row| label(comparison, row).into())];
+    first.push(match comparison.has_versions {
+        true => column("?aliases", &|row| aliases(row).into()),
+        false => column("status", &status),
+    });
     let mut rest = Vec::new();
     for (index, metric) in shown_metrics(comparison).enumerate() {
-        let columns = if index == 0 { &mut first } else { &mut rest };
-        columns.push(column(&metric_heading(index, metric), &|row| value(row, metric).into()));
+        // A narrow terminal keeps only the first metric, which ranks.
+        let (columns, mark) = if index == 0 { (&mut first, ">") } else { (&mut rest, "?>") };
+        columns.push(column(&format!("{mark}{}", metric.name), &|row| value(row, metric).into()));
     }
     if rows.iter().any(|row| tool_use(row).is_some()) {
         let cell = |row: &Row| tool_use(row).map_or(MISSING.to_owned(), |it| it.to_string()).into();
         rest.push(column("?tools", &cell));
     }
-    if comparison.metrics.first().is_some_and(|metric| metric.source == MetricSource::HeldOut) {
-        first.push(column("?best@step", &|row| best(row, &comparison.metric).into()));
-    }
-    let hours = if is_on_cpus(comparison) { "?>cpu-h" } else { "?>gpu-h" };
-    first.push(column("?>steps", &|row| steps(row).into()));
-    first.push(column(hours, &|row| {
-        let is_marked = row.device == Some(Device::Cpu) && !is_on_cpus(comparison);
-        let digits = if row.gpu_hours < 0.1 { 4 } else { 2 };
-        format!("{}{:.digits$}", if is_marked { "CPU " } else { "" }, row.gpu_hours).into()
-    }));
-    if rows.iter().any(|row| row.name != rows[0].name) {
-        rest.insert(0, column("??name", &|row| shortened(&sanitize_line(&row.name), 28).into()));
+    if comparison.has_versions {
+        rest.push(column("??from", &|row| short_name(&row.name).into()));
+    } else {
+        if comparison.metrics.first().is_some_and(|metric| metric.source == MetricSource::HeldOut) {
+            first.push(column("?best@step", &|row| best(row, &comparison.metric).into()));
+        }
+        let on_cpus = is_on_cpus(comparison);
+        first.push(column("?>steps", &|row| steps(row).into()));
+        let heading = if on_cpus { "?>cpu-h" } else { "?>gpu-h" };
+        first.push(column(heading, &|row| hours(row, on_cpus).into()));
+        if rows.iter().any(|row| row.name != rows[0].name) {
+            let name = column("??name", &|row| shortened(&sanitize_line(&row.name), 28).into());
+            rest.insert(0, name);
+        }
     }
     let values: Vec<_> = rows.iter().map(|row| &row.values).collect();
     fitted(style, &first, &values, &rest)
@@ -226,7 +244,7 @@ fn fitted(
     (table.text("no jobs"), table.omitted())
 }
 
-pub(super) fn table_of(style: Style, columns: &[Column]) -> Table {
+fn table_of(style: Style, columns: &[Column]) -> Table {
     let headings: Vec<&str> = columns.iter().map(|(heading, _)| heading.as_str()).collect();
     let mut table = Table::new(style, &headings);
     for index in 0..columns[0].1.len() {
@@ -237,8 +255,7 @@ pub(super) fn table_of(style: Style, columns: &[Column]) -> Table {
 
 /// Returns whether a held-out value was measured before the step of the job's weights.
 fn is_earlier(row: &Row, metric: &Metric) -> bool {
-    let is_earlier =
-        row.metrics.get(&metric.name).is_some_and(|it| Some(it.step) < row.result_step);
+    let is_earlier = row.metrics.get(&metric.name).is_some_and(|it| it.step < row.result_step);
     is_earlier && metric.source == MetricSource::HeldOut
 }
 
@@ -250,6 +267,25 @@ fn value(row: &Row, metric: &Metric) -> String {
 fn best(row: &Row, metric: &str) -> String {
     let best = row.metrics.get(metric).and_then(|it| it.best.zip(it.best_step));
     best.map_or(MISSING.to_owned(), |(value, step)| format!("{value:.4}@{step}"))
+}
+
+fn aliases(row: &Row) -> String {
+    if row.aliases.is_empty() { MISSING.to_owned() } else { row.alias_list() }
+}
+
+fn status(row: &Row) -> Field {
+    match row.phase.filter(|_| row.status != "stopped") {
+        Some(phase) => Field::new(sanitize_line(&row.status), phase_colour(phase)),
+        None => Field::new(sanitize_line(&row.status), Colour::Waiting),
+    }
+}
+
+/// Returns the hours of a job. They are marked if it ran on a CPU, unless all did.
+fn hours(row: &Row, on_cpus: bool) -> String {
+    let Some(hours) = row.gpu_hours else { return MISSING.to_owned() };
+    let mark = if row.device == Some(Device::Cpu) && !on_cpus { "CPU " } else { "" };
+    let digits = if hours < 0.1 { 4 } else { 2 };
+    format!("{mark}{hours:.digits$}")
 }
 
 fn steps(row: &Row) -> String {
@@ -267,22 +303,16 @@ fn is_on_cpus(comparison: &Comparison) -> bool {
 }
 
 /// Returns the note that says in which direction the ranking metric improves.
-pub(super) fn direction(metric: &str, goal: SweepGoal) -> String {
+fn direction(metric: &str, goal: SweepGoal) -> String {
     format!("{metric}: {} is better", if goal == SweepGoal::Maximize { "higher" } else { "lower" })
 }
 
-/// Returns the note about the columns for which the terminal is too narrow, if there are any.
-pub(super) fn narrow_note(omitted: &[String]) -> Option<String> {
-    let names = omitted.join(", ").to_lowercase();
-    (!omitted.is_empty()).then(|| format!("too narrow for {names}; `--csv` has every column"))
-}
-
 fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
-    let Comparison { metrics, jobs, groups, keys, .. } = comparison;
+    let Comparison { metrics, jobs, groups, keys, has_versions, .. } = comparison;
     let mut notes = vec![direction(&comparison.metric, comparison.goal)];
     let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
     note(
-        jobs.len() > 1 && keys.is_empty(),
+        !has_versions && jobs.len() > 1 && keys.is_empty(),
         "the recipes and their files do not differ in anything that has an effect",
     );
     note(
@@ -294,52 +324,119 @@ fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
         "a mean has only the newest complete job of each seed",
     );
     note(groups.len() > GROUPS_MAX, "`--output json` and `--csv` have more groups of seeds");
-    note(jobs.iter().any(|row| row.device == Some(Device::Cpu)), "a CPU stood in for a GPU");
-    notes.extend(narrow_note(omitted));
+    note(
+        !has_versions && jobs.iter().any(|row| row.device == Some(Device::Cpu)),
+        "a CPU stood in for a GPU",
+    );
+    let names = omitted.join(", ").to_lowercase();
+    note(!omitted.is_empty(), &format!("too narrow for {names}; `--csv` has every column"));
     notes
 }
 
-/// Section of [the JSON reference](super::json_keys).
-pub(super) const JSON_KEYS: &str = "\
-## Comparisons
+pub(super) const JSON_SECTIONS: &[Section] = &[
+    Section::of::<ComparisonJson<'_>>("## Comparisons"),
+    Section::of::<ModelsJson<'_>>("### Comparisons with versions"),
+];
 
-`compare` prints one object.
+/// `compare` prints one object.
+#[derive(Serialize, JsonSchema)]
+struct ComparisonJson<'a> {
+    /// `metric`, `goal`: The ranking metric, and `minimize` or `maximize`.
+    metric: Option<&'a str>,
+    #[schemars(with = "Value")]
+    goal: Option<SweepGoal>,
+    /// The recipe keys that differ.
+    keys: &'a [String],
+    /// `metrics.name`, `metrics.goal`, `metrics.source`: Each metric, whose source is `held_out`,
+    /// `eval_job` or `training`.
+    #[schemars(with = "Value")]
+    metrics: &'a [Metric],
+    /// `jobs.id`, `jobs.name`, `jobs.user`, `jobs.phase`, `jobs.device`, `jobs.tags`, `jobs.note`:
+    /// [The jobs](#jobs), best first.
+    ///
+    /// `jobs.status`, `jobs.complete`: The phase or `stopped`, and whether the job has trained to its
+    /// end.
+    ///
+    /// `jobs.steps`, `jobs.steps_total`, `jobs.result_step`, `jobs.gpu_hours`: Its completed and
+    /// planned steps, the step of its result, and its time on a GPU.
+    ///
+    /// `jobs.values`: The values of `keys` with their types, and `null` for one that is not set.
+    ///
+    /// `jobs.metrics.NAME.value`, `jobs.metrics.NAME.step`, `jobs.metrics.NAME.best`,
+    /// `jobs.metrics.NAME.best_step`: For each measured metric, its value and its best value, each
+    /// with its step.
+    #[schemars(with = "Value")]
+    jobs: Vec<&'a Row>,
+    /// `groups.values`, `groups.jobs`, `groups.left_out`: Each group of jobs that differ only by
+    /// `seed`, with the jobs in its means and the others.
+    ///
+    /// `groups.metrics.NAME.n`, `groups.metrics.NAME.mean`, `groups.metrics.NAME.std`: For each metric,
+    /// the number of seeds, the mean and the standard deviation.
+    #[schemars(with = "Value")]
+    groups: &'a [SeedGroup],
+    /// `study.keys`, `study.columns`: For the short table, the keys in which configurations differ, and
+    /// its scores, the main one first.
+    ///
+    /// `study.configurations.values`, `study.configurations.jobs`: Each group of seeds, and each other
+    /// complete job.
+    ///
+    /// `study.configurations.scores.NAME.n`, `study.configurations.scores.NAME.mean`,
+    /// `study.configurations.scores.NAME.std`: Its statistics, as in `groups`.
+    ///
+    /// `study.baselines.name`, `study.baselines.values`, `study.baselines.evaluation`,
+    /// `study.baselines.scores`: Each base or trivial answer, with the model and prompt keys of a base,
+    /// the job that measured it, and its scores.
+    ///
+    /// `study.baselines.marks`: If there are any, the reasons not to take those scores as they are.
+    ///
+    /// `study.tests.configurations`, `study.tests.column`, `study.tests.change`, `study.tests.p_value`,
+    /// `study.tests.within_noise`, `study.tests.text`: Welch's t-test over seeds of the best
+    /// configuration against another, both by their index.
+    #[schemars(with = "Value")]
+    study: &'a Study,
+    /// The jobs that were left out, and the reasons why values are missing or not comparable.
+    warnings: &'a [String],
+    #[serde(flatten)]
+    #[schemars(skip)]
+    with_versions: Option<ModelsJson<'a>>,
+}
 
-- `metric`, `goal`: The ranking metric, and `minimize` or `maximize`.
-- `keys`: The recipe keys that differ.
-- `metrics.name`, `metrics.goal`, `metrics.source`: Each metric, whose source is `held_out`,
-    `eval_job` or `training`.
-- `jobs.id`, `jobs.name`, `jobs.user`, `jobs.phase`, `jobs.device`, `jobs.tags`, `jobs.note`:
-    [The jobs](#jobs), best first.
-- `jobs.status`, `jobs.complete`: The phase or `stopped`, and whether the job has trained to its
-    end.
-- `jobs.steps`, `jobs.steps_total`, `jobs.result_step`, `jobs.gpu_hours`: Its completed and
-    planned steps, the step of its result, and its time on a GPU.
-- `jobs.values`: The values of `keys` with their types, and `null` for one that is not set.
-- `jobs.metrics.NAME.value`, `jobs.metrics.NAME.step`, `jobs.metrics.NAME.best`,
-    `jobs.metrics.NAME.best_step`: For each measured metric, its value and its best value, each
-    with its step.
-- `groups.values`, `groups.jobs`, `groups.left_out`: Each group of jobs that differ only by
-    `seed`, with the jobs in its means and the others.
-- `groups.metrics.NAME.n`, `groups.metrics.NAME.mean`, `groups.metrics.NAME.std`: For each metric,
-    the number of seeds, the mean and the standard deviation.
-- `study.keys`, `study.columns`: For the short table, the keys in which configurations differ, and
-    its scores, the main one first.
-- `study.configurations.values`, `study.configurations.jobs`: Each group of seeds, and each other
-    complete job.
-- `study.configurations.scores.NAME.n`, `study.configurations.scores.NAME.mean`,
-    `study.configurations.scores.NAME.std`: Its statistics, as in `groups`.
-- `study.baselines.name`, `study.baselines.values`, `study.baselines.evaluation`,
-    `study.baselines.scores`: Each base or trivial answer, with the model and prompt keys of a base,
-    the job that measured it, and its scores.
-- `study.baselines.marks`: If there are any, the reasons not to take those scores as they are.
-- `study.tests.configurations`, `study.tests.column`, `study.tests.change`, `study.tests.p_value`,
-    `study.tests.within_noise`, `study.tests.text`: Welch's t-test over seeds of the best
-    configuration against another, both by their index.
-- `warnings`: The jobs that were left out, and the reasons why values are not comparable.";
+/// If an argument is a registered model, that object also has `models`. It then has no recipe keys,
+/// groups or configurations, and without any score `metric` and `goal` are `null`.
+#[derive(Serialize, JsonSchema)]
+struct ModelsJson<'a> {
+    models: Vec<ModelJson<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ModelJson<'a> {
+    /// Each version as `model:NAME@2`, and each job as `job:7`, best first.
+    reference: String,
+    /// `aliases`, `from`: The aliases and the origin of a version, or the name of a job.
+    #[schemars(with = "Value")]
+    aliases: &'a [Alias],
+    from: &'a str,
+    /// `scores.NAME`: Its value of each metric that was measured.
+    scores: BTreeMap<&'a str, f64>,
+}
+
+impl<'a> ModelJson<'a> {
+    fn of(row: &'a Row) -> Self {
+        Self {
+            reference: row.of.to_string(),
+            aliases: &row.aliases,
+            from: &row.name,
+            scores: row.metrics.iter().map(|(name, it)| (name.as_str(), it.value)).collect(),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {
+    use fleetune_scheduler::compare::Contestant;
+    use fleetune_shared::registry::VersionId;
+    use serde_json::json;
+
     use super::*;
 
     fn comparison(values: &Value) -> Comparison {
@@ -375,6 +472,24 @@ mod tests {
             assert!(text.starts_with(first_word) && text.contains("1.3750 ± 0.2500"), "{text}");
             assert_eq!(text.lines().count(), lines, "{text}");
         }
+    }
+
+    #[test]
+    fn a_version_is_a_model_and_no_job() {
+        let mut comparison = comparison(&json!({}));
+        let version = VersionId { name: "m".parse().unwrap(), number: 3 };
+        (comparison.has_versions, comparison.jobs[0].of) = (true, Contestant::Version(version));
+        let study = &Study::of(&comparison, &[], &[]);
+        let report = ComparisonReport { comparison: &comparison, study };
+        assert_eq!(report.quiet(), "model:m@3\njob:1");
+        let text = report.table(Style::PLAIN);
+        let headings = Vec::from_iter(text.lines().next().unwrap().split_whitespace());
+        assert_eq!(headings, ["MODEL", "ALIASES", "EVAL_LOSS", "FROM"]);
+        let found = report.json();
+        let scores = json!({"eval_loss": 1.25});
+        let first =
+            json!({"reference": "model:m@3", "aliases": [], "from": "tone", "scores": scores});
+        assert_eq!((&found["models"][0], &found["jobs"][0]["id"]), (&first, &json!(1)));
     }
 
     #[test]

@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 
-use fleetune_scheduler::compare::Spread;
 use fleetune_scheduler::compare::study::Study;
-use fleetune_scheduler::compare::versions::{ScoredRow, VersionComparison};
+use fleetune_scheduler::compare::{Comparison, Spread};
 use serde_json::{Map, Value};
 
 use super::value_texts::{MISSING, value_text};
@@ -83,18 +82,18 @@ impl ShortTable {
     }
 
     /// Returns the table with a row for each version or job, and all their scores.
-    pub(crate) fn of_versions(comparison: &VersionComparison, wording: &Wording) -> Self {
+    pub(crate) fn of_versions(comparison: &Comparison, wording: &Wording) -> Self {
         let columns = Vec::from_iter(comparison.metrics.iter().map(|it| it.name.clone()));
-        let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
-        let row = |it: &ScoredRow| Row {
-            names: vec![wording.name(&it.reference.to_string())],
+        let once = |mean: f64| Spread { n: 1, mean, std: None };
+        let rows = comparison.jobs.iter().map(|it| Row {
+            names: vec![wording.name(&it.of.to_string())],
             seeds: None,
-            scores: columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
-        };
+            scores: columns.iter().map(|name| it.score(name).map(once)).collect(),
+        });
         Self {
             names: vec![wording.name("model")],
             scores: headings_of(&columns, wording),
-            sections: [comparison.models.iter().map(row).collect(), Vec::new()],
+            sections: [rows.collect(), Vec::new()],
             seeds: None,
             digits: wording.digits.unwrap_or(DIGITS),
         }

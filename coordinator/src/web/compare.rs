@@ -10,7 +10,7 @@ use fleetune_scheduler::compare::columns::metric_columns;
 use fleetune_scheduler::compare::contest::{score_contest, verdict_contest};
 use fleetune_scheduler::compare::run::WholeRun;
 use fleetune_scheduler::compare::study::Study;
-use fleetune_scheduler::compare::{Comparison, Order, to_csv};
+use fleetune_scheduler::compare::{Comparison, Order, Row, to_csv};
 use fleetune_shared::JobId;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -105,11 +105,11 @@ pub(super) async fn json(
 /// Returns the jobs whose curves are drawn: the first ones, and their other seeds, which share a colour.
 fn with_curves(comparison: &Comparison) -> Vec<JobId> {
     let mut colours: Vec<Vec<JobId>> = Vec::new();
-    for row in &comparison.jobs {
-        if colours.len() < CURVES_MAX && colours.iter().all(|jobs| !jobs.contains(&row.id)) {
-            let group = comparison.groups.iter().find(|group| group.jobs.contains(&row.id));
-            let others = group.iter().flat_map(|it| &it.jobs).filter(|id| **id != row.id);
-            colours.push([&row.id].into_iter().chain(others).copied().collect());
+    for job in comparison.jobs.iter().filter_map(Row::job) {
+        if colours.len() < CURVES_MAX && colours.iter().all(|jobs| !jobs.contains(&job)) {
+            let group = comparison.groups.iter().find(|group| group.jobs.contains(&job));
+            let others = group.iter().flat_map(|it| &it.jobs).filter(|id| **id != job);
+            colours.push([&job].into_iter().chain(others).copied().collect());
         }
     }
     colours.into_iter().flat_map(|jobs| jobs.into_iter().take(SEEDS_MAX)).collect()

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
-use fleetune_scheduler::compare::versions::model_warnings;
+use fleetune_scheduler::compare::scored::model_warnings;
 use fleetune_shared::JobId;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::registry::{

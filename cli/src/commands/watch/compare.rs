@@ -6,8 +6,9 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_scheduler::compare::order::group_order_note;
-use fleetune_scheduler::compare::versions::VersionComparison;
-use fleetune_scheduler::compare::{Order, name_jobs, to_csv};
+use fleetune_scheduler::compare::scored::compare_scored;
+use fleetune_scheduler::compare::study::Study;
+use fleetune_scheduler::compare::{Comparison, Order, name_jobs, to_csv};
 use fleetune_shared::registry::ModelRef;
 use fleetune_shared::{JobId, JobLookup, JobRef};
 
@@ -19,9 +20,7 @@ use crate::context::Context;
 use crate::fleet::{
     Compared, Selected, Selector, find_sweep, reference_unless_job, scored_jobs, scored_versions,
 };
-use crate::output::{
-    ComparedVersions, ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line,
-};
+use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line};
 
 /// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
 ///
@@ -113,6 +112,30 @@ impl Export {
     fn flag(self) -> String {
         format!("--{self:?}").to_lowercase()
     }
+
+    /// Returns the bytes of the file.
+    fn content(
+        self,
+        comparison: &Comparison,
+        study: &Study,
+        wording: &Wording,
+    ) -> Result<Vec<u8>, Failure> {
+        let table = || {
+            if comparison.has_versions {
+                Ok(ShortTable::of_versions(comparison, wording))
+            } else if study.configurations.is_empty() {
+                let message = format!("no complete job has a value of `{}` yet", study.columns[0]);
+                Err(Failure::new("not_found", message))
+            } else {
+                Ok(ShortTable::worded(study, wording))
+            }
+        };
+        match self {
+            Self::Csv => to_csv(comparison).map_err(|error| Failure::new("io", error.to_string())),
+            Self::Markdown => Ok(table()?.markdown().into_bytes()),
+            Self::Latex => Ok(table()?.latex().into_bytes()),
+        }
+    }
 }
 
 impl Compare {
@@ -140,39 +163,33 @@ impl Compare {
                 None => jobs.push(job),
             }
         }
-        if !versions.is_empty() {
+        let request = self.request(&client, &jobs).await?;
+        let compared: Compared = if versions.is_empty() {
+            // The short table has no order of jobs, and needs no warning about it.
+            let is_short = matches!(export, Some((Export::Markdown | Export::Latex, file)) if file == Path::new("-"));
+            let sort = self.sort.clone().or_else(|| is_short.then(|| "job".into()));
+            let ordered = CompareRequest { metric: self.metric.clone(), sort, ..request.clone() };
+            client.compare(&ordered).await?
+        } else {
             if export.is_some_and(|(_, file)| ModelRef::prefixed(&file.to_string_lossy()).is_some())
             {
                 return Err(Failure::usage("expected a file, found a model")
                     .hint("name the models first, and then the file, as in `--csv FILE`"));
             }
-            let comparison = Box::pin(self.with_versions(&client, &versions, &jobs)).await?;
-            return self.show_versions(comparison, export, output);
-        }
-        // The short table has no order of jobs, and needs no warning about it.
-        let is_short = matches!(export, Some((Export::Markdown | Export::Latex, file)) if file == Path::new("-"));
-        let sort = self.sort.clone().or_else(|| is_short.then(|| "job".into()));
-        let request = self.request(&client, &jobs).await?;
-        let request = CompareRequest { metric: self.metric.clone(), sort, ..request };
-        let compared: Compared = client.compare(&request).await?;
+            Box::pin(self.with_versions(&client, &versions, &request)).await?.into()
+        };
         let study = compared.study();
         let omissions = study.omissions(&compared.comparison);
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
         let all = comparison.jobs.len();
         comparison.jobs.truncate(self.rows(all, Mode::Json));
-        let content = |format: Export, wording: &Wording| match format {
-            Export::Csv => {
-                to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()))
-            }
-            _ if study.configurations.is_empty() => Err(Failure::new(
-                "not_found",
-                format!("no complete job has a value of `{}` yet", study.columns[0]),
-            )),
-            Export::Markdown => Ok(ShortTable::worded(&study, wording).markdown().into_bytes()),
-            Export::Latex => Ok(ShortTable::worded(&study, wording).latex().into_bytes()),
-        };
-        self.write(export, content, output)?;
-        if leaves_stdout(export) {
+        if let Some((format, file)) = export {
+            let wording = self.wording.wording();
+            let content = format.content(&comparison, &study, &wording)?;
+            write_export((format, file), self.overwrite, &content, output)?;
+            wording.warn_of_unused(output);
+        }
+        if export.is_none_or(|(_, file)| file != Path::new("-")) {
             comparison.jobs.truncate(self.rows(all, output.mode));
             if output.mode == Mode::Table {
                 comparison
@@ -184,7 +201,8 @@ impl Compare {
             output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
             let more = all - comparison.jobs.len();
             if more > 0 {
-                output.note(&format!("{more} more; `--all` lists every job"));
+                let rows = if comparison.has_versions { "them" } else { "every job" };
+                output.note(&format!("{more} more; `--all` lists {rows}"));
             }
         }
         // A script that takes the first id must also learn that jobs are missing from the ranking.
@@ -204,25 +222,24 @@ impl Compare {
         Ok(())
     }
 
-    /// Compares `versions` with each other, and with `jobs` and the sweeps.
+    /// Compares `versions` with each other, and with the jobs and sweeps of `request`.
     async fn with_versions(
         &self,
         client: &Client,
         versions: &[ModelRef],
-        jobs: &[&JobRef],
-    ) -> Result<VersionComparison, Failure> {
+        request: &CompareRequest,
+    ) -> Result<Comparison, Failure> {
         let mut all = scored_versions(client, versions).await?;
         let (mut known, mut left_out) = (Vec::new(), Vec::new());
-        if !jobs.is_empty() || !self.sweep.is_empty() {
-            let request = self.request(client, jobs).await?;
-            let compared: Compared = client.compare(&request).await?;
+        if !request.jobs.is_empty() || !request.sweeps.is_empty() {
+            let compared: Compared = client.compare(request).await?;
             all.extend(scored_jobs(client, &compared).await?);
-            left_out.extend(request.jobs.into_iter().map(JobId));
-            left_out.retain(|id| compared.comparison.jobs.iter().all(|row| row.id != *id));
+            left_out.extend(request.jobs.iter().copied().map(JobId));
+            left_out.retain(|id| compared.comparison.jobs.iter().all(|row| row.job() != Some(*id)));
             known = compared.comparison.metrics;
         }
         let order = Order { metric: self.metric.clone(), sort: self.sort.clone() };
-        let mut comparison = VersionComparison::of(&all, &known, &order)
+        let mut comparison = compare_scored(&all, &known, &order)
             .map_err(|why| Failure::usage(&sanitize_line(&why.to_string())))?;
         if !left_out.is_empty() {
             let why = "only training jobs that you may read are compared";
@@ -231,54 +248,9 @@ impl Compare {
         Ok(comparison)
     }
 
-    fn show_versions(
-        &self,
-        mut comparison: VersionComparison,
-        export: Option<(Export, &Path)>,
-        output: &Output,
-    ) -> Result<(), Failure> {
-        let all = comparison.models.len();
-        comparison.models.truncate(self.rows(all, Mode::Json));
-        let content = |format: Export, wording: &Wording| {
-            let table = ShortTable::of_versions(&comparison, wording);
-            match format {
-                Export::Csv => ComparedVersions(&comparison).csv(),
-                Export::Markdown => Ok(table.markdown().into_bytes()),
-                Export::Latex => Ok(table.latex().into_bytes()),
-            }
-        };
-        self.write(export, content, output)?;
-        if leaves_stdout(export) {
-            comparison.models.truncate(self.rows(all, output.mode));
-            output.show(&ComparedVersions(&comparison))?;
-            let more = all - comparison.models.len();
-            if more > 0 {
-                output.note(&format!("{more} more; `--all` lists them"));
-            }
-        }
-        // A script that takes the first line must also learn that the ranking is in doubt.
-        let notes = Output::new(Mode::Table);
-        comparison.warnings.iter().for_each(|warning| notes.warn(&sanitize_line(warning)));
-        Ok(())
-    }
-
     /// Returns how many of `all` rows an output has.
     fn rows(&self, all: usize, mode: Mode) -> usize {
         self.length.limit(mode).map_or(all, |limit| all.min(limit as usize))
-    }
-
-    /// Writes the `content` of an export, if a flag asks for one.
-    fn write(
-        &self,
-        export: Option<(Export, &Path)>,
-        content: impl FnOnce(Export, &Wording) -> Result<Vec<u8>, Failure>,
-        output: &Output,
-    ) -> Result<(), Failure> {
-        let Some((format, file)) = export else { return Ok(()) };
-        let wording = self.wording.wording();
-        write_export((format, file), self.overwrite, &content(format, &wording)?, output)?;
-        wording.warn_of_unused(output);
-        Ok(())
     }
 
     /// Returns the request for `jobs` and the sweeps, in the default order.
@@ -302,11 +274,6 @@ impl Compare {
         }
         Ok(request)
     }
-}
-
-/// Returns whether stdout is free for the comparison itself.
-fn leaves_stdout(export: Option<(Export, &Path)>) -> bool {
-    export.is_none_or(|(_, file)| file != Path::new("-"))
 }
 
 /// Writes an export to a file, or for `-` to stdout.

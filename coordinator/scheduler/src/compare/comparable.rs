@@ -15,10 +15,11 @@ use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 
 use super::files::contents;
+use super::report::Contestant;
 use crate::state::{Job, Phase};
 
 /// Maximum number of jobs, and of sets of jobs, that a message names.
-pub(super) const NAMED_MAX: usize = 4;
+const NAMED_MAX: usize = 4;
 
 /// Evaluation job with its settings.
 #[derive(Clone, Debug)]
@@ -51,6 +52,16 @@ pub(super) trait Subject: Ord + Clone {
 impl Subject for JobId {
     fn name(all: &[Self]) -> String {
         name_jobs(all)
+    }
+}
+
+impl Subject for Contestant {
+    fn name(all: &[Self]) -> String {
+        let first = Vec::from_iter(all.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
+        match all.len().saturating_sub(NAMED_MAX) {
+            0 => first,
+            more => format!("{first} and {more} more"),
+        }
     }
 }
 

@@ -111,8 +111,8 @@ fn nearest<K: Ord>(
     let (names, mut rows) = (data_names(runs), comparison.jobs.clone());
     rank(&mut rows, runs, ranking);
     let contender = |row: &Row, column: &str| {
-        let step = row.metrics.get(column)?.step;
-        let run = runs.iter().find(|run| run.job.id == row.id)?;
+        let step = row.metrics.get(column)?.step?;
+        let run = runs.iter().find(|run| Some(run.job.id) == row.job())?;
         let (keeper, conditions) = match parts(column) {
             (score, Some(data)) => {
                 let found = evaluation_on(run, &names, data)?;
@@ -124,7 +124,7 @@ fn nearest<K: Ord>(
         let files =
             keeper.weights(None).filter(|it| keeper.artifact.is_some() || it.step == step)?;
         let file = files.answers()?.clone();
-        Some((Contender { job: row.id, answers_of: keeper.id, file }, conditions))
+        Some((Contender { job: run.job.id, answers_of: keeper.id, file }, conditions))
     };
     nearest_first.into_iter().find_map(|(_, kind, column)| {
         let mut all = rows.iter().filter_map(|row| contender(row, column)).peekable();

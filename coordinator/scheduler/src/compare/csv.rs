@@ -1,4 +1,4 @@
-//! A comparison as CSV, with one row for each job. No cell is a formula for a spreadsheet.
+//! A comparison as CSV, with one row for each job or version. No cell is a formula for a spreadsheet.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,10 @@ pub fn to_csv(comparison: &Comparison) -> Result<Vec<u8>, ::csv::Error> {
     let groups: BTreeMap<_, _> = (comparison.groups.iter())
         .flat_map(|group| group.jobs.iter().map(move |id| (*id, group)))
         .collect();
-    let row = |row: &Row| cells(comparison, row, groups.get(&row.id).copied()).into_iter();
+    let row = |row: &Row| {
+        let group = row.job().and_then(|id| groups.get(&id).copied());
+        cells(comparison, row, group).into_iter()
+    };
     let first = comparison.jobs.iter().take(1).flat_map(row);
     let headings: Vec<String> = first.map(|(heading, _)| heading).collect();
     let values = |it| row(it).map(|(_, value)| value).collect();
@@ -38,10 +41,17 @@ pub fn csv_table(
     writer.into_inner().map_err(|error| error.into_error().into())
 }
 
-/// Returns the cells of a row with their headings, which are the same for all rows.
-fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(String, Value)> {
-    let fixed = [
-        ("job", json!(row.id)),
+/// Returns the first cells of a row, which precede its keys and metrics.
+fn first_cells(comparison: &Comparison, row: &Row) -> Vec<(&'static str, Value)> {
+    if comparison.has_versions {
+        return vec![
+            ("reference", json!(row.of.to_string())),
+            ("aliases", json!(row.alias_list())),
+            ("from", json!(row.name)),
+        ];
+    }
+    vec![
+        ("job", json!(row.job())),
         ("name", json!(row.name)),
         ("user", json!(row.user)),
         ("status", json!(row.status)),
@@ -50,15 +60,20 @@ fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(
         ("result_step", json!(row.result_step)),
         ("gpu_hours", json!(row.gpu_hours)),
         ("device", json!(row.device)),
-    ];
-    let mut cells: Vec<_> = fixed.into_iter().map(|(name, it)| (name.to_owned(), it)).collect();
+    ]
+}
+
+/// Returns the cells of a row with their headings, which are the same for all rows.
+fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(String, Value)> {
+    let first = first_cells(comparison, row).into_iter();
+    let mut cells: Vec<_> = first.map(|(name, it)| (name.to_owned(), it)).collect();
     cells.extend(row.values.clone());
     for metric in &comparison.metrics {
         let mut add = |end: &str, value: Value| cells.push((metric.name.clone() + end, value));
         let found = row.metrics.get(&metric.name);
         add("", json!(found.map(|it| it.value)));
         if metric.source == MetricSource::HeldOut {
-            add("_step", json!(found.map(|it| it.step)));
+            add("_step", json!(found.and_then(|it| it.step)));
             add("_best", json!(found.and_then(|it| it.best)));
             add("_best_step", json!(found.and_then(|it| it.best_step)));
         }

@@ -101,7 +101,8 @@ fn held_out(run: &WholeRun) -> Vec<(Metric, Measurement)> {
         let candidates = chosen.and_then(|it| curve.get_key_value(&it)).into_iter().chain(&curve);
         let (&best_step, &best) =
             candidates.min_by(|a, b| cost(goal, *a.1).total_cmp(&cost(goal, *b.1)))?;
-        let measurement = Measurement { value, step, best: Some(best), best_step: Some(best_step) };
+        let measurement =
+            Measurement { value, step: Some(step), best: Some(best), best_step: Some(best_step) };
         Some((Metric { name, goal, source: MetricSource::HeldOut }, measurement))
     };
     run.held_out_curves().into_iter().filter_map(measured).collect()
@@ -111,7 +112,7 @@ fn training(run: &WholeRun) -> Option<(Metric, Measurement)> {
     let last = run.job.summary.as_ref().map(|summary| summary.loss_last);
     let value = last.or(run.job.latest.as_ref().map(|latest| latest.loss))?;
     let (name, source) = (TRAIN_LOSS.to_owned(), MetricSource::Training);
-    let measurement = Measurement { value, step: run.steps()?, best: None, best_step: None };
+    let measurement = Measurement::once(value, Some(run.steps()?));
     value.is_finite().then_some((Metric { name, goal: SweepGoal::Minimize, source }, measurement))
 }
 
@@ -123,7 +124,7 @@ fn scores(run: &WholeRun, data_names: &DataNames) -> Vec<(Metric, Measurement)> 
         let data = &data_names[&job.evaluation.column_hashes()];
         for (score, &value) in job.scores().filter(|(_, value)| value.is_finite()) {
             let (name, source) = (column_of(score, data), MetricSource::EvalJob);
-            let measurement = Measurement { value, step, best: None, best_step: None };
+            let measurement = Measurement::once(value, Some(step));
             scores.push((Metric { name, goal: goal(run, score), source }, measurement));
         }
     }

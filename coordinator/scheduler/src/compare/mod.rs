@@ -6,7 +6,7 @@
 //!   held-out rows, tasks ─▶ warnings                               └─▶ Study ◀─ baselines
 //! ```
 //!
-//! `versions` compares registered versions, which have scores but no job, by the same rules.
+//! A registered version is a row too. It has scores but no job, so `scored` measures it.
 
 pub mod baselines;
 pub mod columns;
@@ -21,10 +21,10 @@ pub mod order;
 mod replaced;
 mod report;
 pub mod run;
+pub mod scored;
 mod seeds;
 pub mod study;
 pub mod table;
-pub mod versions;
 mod warnings;
 
 #[cfg(test)]
@@ -35,5 +35,7 @@ pub use comparable::name_jobs;
 pub use contest::{Contender, Contest};
 pub use metrics::usual_goal;
 pub use order::UnknownColumn;
-pub use report::{Comparison, Measurement, Metric, MetricSource, Row, SeedGroup, Spread};
+pub use report::{
+    Comparison, Contestant, Measurement, Metric, MetricSource, Row, SeedGroup, Spread,
+};
 pub use table::Order;

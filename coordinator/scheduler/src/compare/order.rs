@@ -10,7 +10,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::metrics::{TRAIN_LOSS, cost};
-use super::report::{Comparison, Metric, MetricSource, Row, ScoreRow, SeedGroup};
+use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
 use super::run::WholeRun;
 
 /// Columns of every comparison, by which it can be sorted.
@@ -90,10 +90,10 @@ pub(super) fn sort(
     rank(jobs, runs, &metrics[0]);
     match column {
         None => {}
-        Some("job") => jobs.sort_by_key(|row| row.id),
+        Some("job") => jobs.sort_by(|a, b| a.of.cmp(&b.of)),
         Some("name") => jobs.sort_by(|a, b| a.name.cmp(&b.name)),
         Some("steps") => jobs.sort_by_key(|row| (row.steps.is_none(), row.steps)),
-        Some("gpu_hours") => jobs.sort_by(|a, b| a.gpu_hours.total_cmp(&b.gpu_hours)),
+        Some("gpu_hours") => jobs.sort_by(|a, b| by_number(a.gpu_hours, b.gpu_hours)),
         Some(key) if keys.iter().any(|known| known == key) => {
             jobs.sort_by(|a, b| by_value(&a.values[key], &b.values[key]));
         }
@@ -101,7 +101,8 @@ pub(super) fn sort(
             let names = metrics.iter().map(|metric| &metric.name).chain(keys.iter()).cloned();
             let known = FIXED_COLUMNS.into_iter().map(String::from).chain(names).collect();
             let unknown = UnknownColumn { what: "column", name: name.to_owned(), known };
-            sort_by_metric(jobs, find(metrics, name).ok_or(unknown)?);
+            let metric = find(metrics, name).ok_or(unknown)?;
+            jobs.sort_by(|a, b| best_first(a, b, metric, false));
         }
     }
     Ok(())
@@ -117,28 +118,23 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
             && run.job.sweep == runs[0].job.sweep
             && run.recipe.keys().ranking().metric == metric.name
     };
-    let is_sweep = runs.iter().all(is_trial);
+    let is_sweep = !runs.is_empty() && runs.iter().all(is_trial);
     let loss_decides = !is_sweep || runs.iter().all(|run| selects_by_tasks(&run.recipe.evaluation));
     // Jobs do not say whether their sweep takes means. A comparison does wherever seeds differ.
     let has_means = runs.iter().any(|run| run.recipe.seed != runs[0].recipe.seed);
     let is_ranked = |run: &&WholeRun| run.job.ending().is_some_and(|it| it.is_ranked(has_means));
     let ranked: BTreeSet<JobId> = runs.iter().filter(is_ranked).map(|run| run.job.id).collect();
-    let is_behind = |row: &Row| is_sweep && !ranked.contains(&row.id);
+    let is_behind = |row: &Row| is_sweep && row.job().is_none_or(|id| !ranked.contains(&id));
     jobs.sort_by(|a, b| {
         let by_result = best_first(a, b, metric, loss_decides);
-        is_behind(a).cmp(&is_behind(b)).then(by_result).then(a.id.cmp(&b.id))
+        is_behind(a).cmp(&is_behind(b)).then(by_result).then(a.of.cmp(&b.of))
     });
 }
 
 /// Orders two rows by their values of `metric`, then by held-out loss if that decides. A row without a
 /// value comes last.
-pub(super) fn best_first<R: ScoreRow>(
-    a: &R,
-    b: &R,
-    metric: &Metric,
-    loss_decides: bool,
-) -> Ordering {
-    let result = |row: &R| {
+fn best_first(a: &Row, b: &Row, metric: &Metric, loss_decides: bool) -> Ordering {
+    let result = |row: &Row| {
         let loss = row.score("eval_loss").unwrap_or(f64::INFINITY);
         let eval_loss = loss_decides.then_some(loss);
         RungResult { rung: 0, step: 0, value: row.score(&metric.name), eval_loss }
@@ -156,7 +152,7 @@ pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepView) {
     let counted = ranked.filter(|trial| trial.excluded.is_none() && !trial.results.is_empty());
     let places: BTreeMap<JobId, usize> = counted.filter_map(|it| it.job).zip(0..).collect();
     let place = |job: &JobId| places.get(job).copied().unwrap_or(usize::MAX);
-    comparison.jobs.sort_by_key(|row| place(&row.id));
+    comparison.jobs.sort_by_key(|row| row.job().as_ref().map(place));
     if sweep.mean_over_seeds.is_some() && !places.is_empty() {
         comparison.groups.sort_by_key(|it| it.jobs.iter().map(place).min().unwrap_or(usize::MAX));
         comparison.warnings.push(group_order_note(&sweep.name, &sweep.metric));
@@ -170,11 +166,6 @@ pub fn group_order_note(sweep: &str, metric: &str) -> String {
         "`{sweep}` ranks by the mean over seeds, so its jobs are in the order of their groups; \
          `--sort {metric}` orders single jobs"
     )
-}
-
-/// Sorts rows best first. Rows with equal values keep their order.
-pub(super) fn sort_by_metric<R: ScoreRow>(rows: &mut [R], metric: &Metric) {
-    rows.sort_by(|a, b| best_first(a, b, metric, false));
 }
 
 fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {

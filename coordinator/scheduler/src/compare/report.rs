@@ -1,14 +1,16 @@
 //! Result of a comparison. Its JSON is what the coordinator sends and `fleetune compare` prints.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::registry::{Alias, VersionId};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Annotation, Device, JobId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Table of training jobs.
+/// Table of training jobs and registered versions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
     /// Name of the ranking metric.
@@ -19,12 +21,15 @@ pub struct Comparison {
     pub keys: Vec<String>,
     /// Metrics of any job, beginning with the ranking metric.
     pub metrics: Vec<Metric>,
-    /// Jobs, best first unless another order was requested.
+    /// Rows, best first unless another order was requested.
     pub jobs: Vec<Row>,
     /// Jobs that differ only by `seed`, best mean first.
     pub groups: Vec<SeedGroup>,
     /// Jobs that were left out, and reasons why values are not comparable.
     pub warnings: Vec<String>,
+    /// Whether versions were compared. There are then no `keys` and `groups`. Only clients compare versions.
+    #[serde(skip)]
+    pub has_versions: bool,
 }
 
 /// Column of measured values.
@@ -50,20 +55,44 @@ pub enum MetricSource {
     Training,
 }
 
-/// One job of a comparison.
+/// Weights in a comparison. They display as the reference that commands take.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Contestant {
+    /// A registered version.
+    #[serde(rename = "version")]
+    Version(VersionId),
+    /// The result of a job.
+    #[serde(rename = "id")]
+    Job(JobId),
+}
+
+impl fmt::Display for Contestant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Version(id) => id.fmt(f),
+            Self::Job(id) => write!(f, "job:{id}"),
+        }
+    }
+}
+
+/// One job or version of a comparison. A version has only a name, aliases and metrics.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Number of the job.
-    pub id: JobId,
-    /// Its name.
+    /// The job or the version.
+    #[serde(flatten)]
+    pub of: Contestant,
+    /// Name of the job, or origin of the version.
     pub name: String,
-    /// Its owner; empty if unknown.
+    /// Aliases of the version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<Alias>,
+    /// Owner of the job; empty if unknown.
     pub user: String,
-    /// Its phase.
-    pub phase: JobPhase,
-    /// Name of its phase, or `stopped` if it has succeeded before its last step.
+    /// Phase of the job.
+    pub phase: Option<JobPhase>,
+    /// Name of that phase, or `stopped` if the job has succeeded before its last step.
     pub status: String,
-    /// Whether it has trained to its end.
+    /// Whether the job has trained to its end.
     pub complete: bool,
     /// Completed optimizer steps.
     pub steps: Option<u64>,
@@ -72,7 +101,7 @@ pub struct Row {
     /// Step of the weights that are its result; the last step if it has no result.
     pub result_step: Option<u64>,
     /// Time for which it had a GPU, or a CPU in its place.
-    pub gpu_hours: f64,
+    pub gpu_hours: Option<f64>,
     /// Device of its current or last attempt.
     pub device: Option<Device>,
     /// Values of [`Comparison::keys`]; `null` for a key that is not set and has no known default.
@@ -84,15 +113,47 @@ pub struct Row {
     pub annotation: Annotation,
 }
 
-/// Row of any comparison: a job, or a registered version.
-pub(super) trait ScoreRow {
-    /// Returns the value of a metric, if it was measured.
-    fn score(&self, metric: &str) -> Option<f64>;
-}
+impl Row {
+    /// Returns the row of a version, without metrics.
+    pub(super) fn of_version(id: VersionId, origin: String, aliases: Vec<Alias>) -> Self {
+        Self {
+            of: Contestant::Version(id),
+            name: origin,
+            aliases,
+            user: String::new(),
+            phase: None,
+            status: String::new(),
+            complete: false,
+            steps: None,
+            steps_total: None,
+            result_step: None,
+            gpu_hours: None,
+            device: None,
+            values: Map::new(),
+            metrics: BTreeMap::new(),
+            annotation: Annotation::default(),
+        }
+    }
 
-impl ScoreRow for Row {
-    fn score(&self, metric: &str) -> Option<f64> {
+    /// Returns the number of the job; `None` for a version.
+    #[must_use]
+    pub fn job(&self) -> Option<JobId> {
+        match self.of {
+            Contestant::Job(id) => Some(id),
+            Contestant::Version(_) => None,
+        }
+    }
+
+    /// Returns the value of a metric, if it was measured.
+    #[must_use]
+    pub fn score(&self, metric: &str) -> Option<f64> {
         self.metrics.get(metric).map(|it| it.value)
+    }
+
+    /// Returns the aliases as the cell of a table.
+    #[must_use]
+    pub fn alias_list(&self) -> String {
+        Vec::from_iter(self.aliases.iter().map(ToString::to_string)).join(", ")
     }
 }
 
@@ -101,12 +162,19 @@ impl ScoreRow for Row {
 pub struct Measurement {
     /// Value of the weights at [`Row::result_step`], or of the last evaluation before it.
     pub value: f64,
-    /// Step after which `value` was measured.
-    pub step: u64,
+    /// Step after which `value` was measured; `None` in a version.
+    pub step: Option<u64>,
     /// Best value of all evaluations; only for [`MetricSource::HeldOut`].
     pub best: Option<f64>,
     /// Step with that value: that of the best weights, or else the first.
     pub best_step: Option<u64>,
+}
+
+impl Measurement {
+    /// Returns a value that was measured once.
+    pub(super) fn once(value: f64, step: Option<u64>) -> Self {
+        Self { value, step, best: None, best_step: None }
+    }
 }
 
 /// Jobs that differ only by `seed`.

@@ -27,7 +27,7 @@ pub(super) fn groups(
 }
 
 fn group(mut members: Vec<(u64, &Row)>) -> SeedGroup {
-    members.sort_by_key(|(_, row)| row.id);
+    members.sort_by_key(|(_, row)| row.job());
     // A repeated seed is no new sample, and would understate the spread.
     let newest: BTreeMap<u64, &Row> =
         members.iter().copied().filter(|(_, row)| row.complete).collect();
@@ -35,9 +35,9 @@ fn group(mut members: Vec<(u64, &Row)>) -> SeedGroup {
     for (name, measurement) in newest.values().flat_map(|row| &row.metrics) {
         samples.entry(name).or_default().push(measurement.value);
     }
-    let counted: BTreeSet<_> = newest.values().map(|row| row.id).collect();
+    let counted: BTreeSet<_> = newest.values().filter_map(|row| row.job()).collect();
     let (jobs, left_out) =
-        members.iter().map(|(_, row)| row.id).partition(|id| counted.contains(id));
+        members.iter().filter_map(|(_, row)| row.job()).partition(|id| counted.contains(id));
     let mut values = members[0].1.values.clone();
     values.shift_remove(SEED);
     let metrics =

@@ -15,7 +15,7 @@ use super::columns::score_in;
 use super::comparable::name_jobs;
 use super::metrics::cost;
 use super::order::by_value;
-use super::report::{Comparison, MetricSource, Spread};
+use super::report::{Comparison, MetricSource, Row, Spread};
 use super::seeds::spread;
 
 /// Number of configurations against which the best is tested.
@@ -198,13 +198,17 @@ impl Study {
         study
     }
 
-    /// Returns a warning for each kind of thing in `comparison` that the table lacks.
+    /// Returns a warning for each kind of thing in `comparison` that the table lacks. A table with
+    /// versions has all rows and scores.
     #[must_use]
     pub fn omissions(&self, comparison: &Comparison) -> Vec<String> {
+        if comparison.has_versions {
+            return Vec::new();
+        }
         let (main, mut warnings) = (&self.columns[0], Vec::new());
         let lacking =
             comparison.jobs.iter().filter(|it| it.complete && !it.metrics.contains_key(main));
-        let lacking = Vec::from_iter(lacking.map(|row| row.id));
+        let lacking = Vec::from_iter(lacking.filter_map(Row::job));
         if !lacking.is_empty() {
             warnings.push(format!(
                 "`{main}` leaves out {}, for lack of a value; `fleetune eval JOB --fleet --data \
@@ -270,21 +274,24 @@ fn are_variants(first: &str, second: &str) -> bool {
     first != second && first.split('#').next() == second.split('#').next()
 }
 
-/// Returns the groups of seeds, and each other configuration by its newest complete job.
+/// Returns the groups of seeds, and each other configuration by its newest complete job. Beside
+/// versions, no recipe keys tell configurations apart, so there are none.
 fn configurations(comparison: &Comparison) -> Vec<Configuration> {
+    if comparison.has_versions {
+        return Vec::new();
+    }
     let groups = &comparison.groups;
     let grouped =
         BTreeSet::from_iter(groups.iter().flat_map(|it| it.jobs.iter().chain(&it.left_out)));
-    let mut singles = Vec::from_iter(
-        comparison.jobs.iter().filter(|row| row.complete && !grouped.contains(&row.id)),
-    );
-    singles.sort_by_key(|row| row.id);
+    let complete = comparison.jobs.iter().filter(|row| row.complete);
+    let mut singles = BTreeMap::from_iter(complete.filter_map(|row| Some((row.job()?, row))));
+    singles.retain(|id, _| !grouped.contains(id));
     let mut newest = BTreeMap::new();
-    for row in singles {
+    for (id, row) in singles {
         let mut values = row.values.clone();
         values.shift_remove(SEED);
         let scores = row.metrics.iter().map(|(name, it)| (name.clone(), it.value)).collect();
-        let single = Configuration::of(values, [(row.id, &scores)].into_iter());
+        let single = Configuration::of(values, [(id, &scores)].into_iter());
         newest.insert(Value::from(single.values.clone()).to_string(), single);
     }
     let of_groups = groups.iter().map(|group| Configuration {

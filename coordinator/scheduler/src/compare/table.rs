@@ -7,7 +7,7 @@ use fleetune_shared::view::JobPhase;
 
 use super::keys::{self, Settings};
 use super::order::{self, UnknownColumn};
-use super::report::{Comparison, Measurement, Row};
+use super::report::{Comparison, Contestant, Measurement, Row};
 use super::run::WholeRun;
 use super::{metrics, seeds, warnings};
 
@@ -41,6 +41,7 @@ pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, Unkn
         keys,
         metrics,
         jobs,
+        has_versions: false,
     };
     comparison.warnings.extend(metrics::warnings(runs, &ranking));
     order::sort(&mut comparison, runs, order.sort.as_deref())?;
@@ -58,16 +59,17 @@ fn row(
     let is_stopped = job.phase == JobPhase::Succeeded && job.was_stopped();
     let values = settings.iter().map(|setting| setting.shown.clone());
     Row {
-        id: job.id,
+        of: Contestant::Job(job.id),
         name: job.name.clone(),
+        aliases: Vec::new(),
         user: job.user.clone(),
-        phase: job.phase,
+        phase: Some(job.phase),
         status: if is_stopped { "stopped" } else { job.phase.as_str() }.to_owned(),
         complete: job.ending() == Some(Ending::Complete),
         steps: run.steps(),
         steps_total: job.steps_total,
         result_step: run.result_step(),
-        gpu_hours: job.gpu_ms as f64 / 3.6e6,
+        gpu_hours: Some(job.gpu_ms as f64 / 3.6e6),
         device: job.device,
         values: keys.iter().cloned().zip(values).collect(),
         metrics,

@@ -58,7 +58,7 @@ fn compared(runs: &[WholeRun]) -> Comparison {
 }
 
 fn ids(comparison: &Comparison) -> Vec<u64> {
-    comparison.jobs.iter().map(|row| row.id.0).collect()
+    comparison.jobs.iter().map(|row| row.job().unwrap().0).collect()
 }
 
 /// Returns a run whose only evaluation has this loss, and this value of its ranking metric.
@@ -195,11 +195,12 @@ fn the_value_is_that_of_the_weights_in_the_result() {
         run(5, json!({}), &[]),
     ]);
     assert_eq!(ids(&found), [2, 3, 1, 4, 5]);
-    let value = |row: &Row| (row.metrics["eval_loss"].value, row.metrics["eval_loss"].step);
+    let value =
+        |row: &Row| (row.metrics["eval_loss"].value, row.metrics["eval_loss"].step.unwrap());
     let values: Vec<_> = found.jobs[..4].iter().map(value).collect();
     assert_eq!(values, [(1.0, 20), (1.0, 20), (2.0, 30), (2.0, 30)]);
     let row = &found.jobs[3];
-    assert_eq!((&*row.status, row.result_step, row.gpu_hours), ("stopped", Some(35), 0.5));
+    assert_eq!((&*row.status, row.result_step, row.gpu_hours), ("stopped", Some(35), Some(0.5)));
     assert_eq!(row.metrics["eval_loss"].best_step, Some(20));
 }
 
@@ -331,7 +332,10 @@ fn a_cancelled_job_has_the_values_and_scores_of_its_checkpoint() {
     cancelled.job.latest = cancelled.evaluated_steps.last().cloned();
     let (_, values) = metrics::measure(&[cancelled]);
     let (loss, acc) = (&values[0]["eval_loss"], &values[0]["acc@quiz"]);
-    assert_eq!([(loss.value, loss.step), (acc.value, acc.step)], [(2.0, 20), (0.5, 20)]);
+    assert_eq!(
+        [(loss.value, loss.step), (acc.value, acc.step)],
+        [(2.0, Some(20)), (0.5, Some(20))]
+    );
 }
 
 /// Returns the warnings about two runs whose evaluations have these limits, options and scorers.

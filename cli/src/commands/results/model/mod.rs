@@ -7,7 +7,7 @@ mod upload;
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
-use fleetune_scheduler::compare::versions::model_warnings;
+use fleetune_scheduler::compare::scored::model_warnings;
 use fleetune_shared::registry::{Alias, AliasRequest, ModelRef, ModelView};
 
 use crate::Failure;

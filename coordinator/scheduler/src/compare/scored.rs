@@ -1,120 +1,74 @@
-//! Comparison of registered versions, and of jobs beside them.
-//!
-//! It reads only what a version keeps: its validation scores and its [`TestScores`]. So it needs no
-//! job, and no right to read one. The names of columns, the order of rows and the warnings come from
-//! the functions for jobs. This module has what differs by the manual: the JSON, and the default metric.
+//! Metrics of rows by the scores that a registered version keeps: its validation scores and its
+//! [`TestScores`]. They need no job, and no right to read one. Jobs beside versions are measured alike,
+//! so that equal tests share a column.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use fleetune_shared::JobId;
 use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::{SweepGoal, eval_metric_name};
-use fleetune_shared::registry::{Alias, ModelName, ModelView, TestScores, VersionId, VersionLine};
-use serde::{Serialize, Serializer};
+use fleetune_shared::registry::{ModelName, ModelView, TestScores, VersionId, VersionLine};
 use serde_json::json;
 
 use super::columns::{column_of, score_in};
-use super::comparable::{NAMED_MAX, Score, Subject, score_warnings};
+use super::comparable::{Score, Subject, score_warnings};
 use super::metrics::{distinct_names, no_ranking_warning, usual_goal};
-use super::order::{UnknownColumn, best_first, named, sort_by_metric};
-use super::report::{Metric, MetricSource, ScoreRow};
+use super::order::{self, UnknownColumn};
+use super::report::{Comparison, Contestant, Measurement, Metric, MetricSource, Row};
 use super::table::Order;
 
-/// Values of `--sort` that order the rows by their references.
-const BY_REFERENCE: [&str; 2] = ["name", "job"];
-
-/// Weights in a comparison. They display as the reference that commands take.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Contestant {
-    /// A registered version.
-    Version(VersionId),
-    /// The result of a job.
-    Job(JobId),
-}
-
-/// Weights with all that was measured on them.
+/// Row with the evaluations of its weights.
 #[derive(Clone, Debug)]
 pub struct Scored {
-    /// The weights.
-    pub of: Contestant,
-    /// Aliases of a version.
-    pub aliases: Vec<Alias>,
-    /// Origin of a version, or the name of a job.
-    pub from: String,
+    /// The row, with only its validation scores.
+    row: Row,
     /// Score by which the training chose the weights.
-    pub main: Option<MainScore>,
+    main: Option<MainScore>,
     /// Direction in which that score improves; `None` for a job, whose comparison states it.
-    pub goal: Option<SweepGoal>,
-    /// Validation scores, with or without `eval_` in their names.
-    pub validation: BTreeMap<String, f64>,
+    goal: Option<SweepGoal>,
     /// Scores of evaluations, oldest first.
-    pub tests: Vec<TestScores>,
-}
-
-/// Table of versions and jobs. Its JSON is what `fleetune compare` prints.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct VersionComparison {
-    /// Name of the ranking metric; `None` if nothing was measured.
-    pub metric: Option<String>,
-    /// Direction in which it improves.
-    pub goal: Option<SweepGoal>,
-    /// Metrics of any row, beginning with the ranking one.
-    pub metrics: Vec<Metric>,
-    /// Rows, best first unless another order was requested.
-    pub models: Vec<ScoredRow>,
-    /// Reasons why values are missing or not comparable.
-    pub warnings: Vec<String>,
-}
-
-/// One version or job of a comparison.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ScoredRow {
-    /// See [`Scored::of`].
-    pub reference: Contestant,
-    /// See [`Scored::aliases`].
-    pub aliases: Vec<Alias>,
-    /// See [`Scored::from`].
-    pub from: String,
-    /// Values of those of [`VersionComparison::metrics`] that were measured.
-    pub scores: BTreeMap<String, f64>,
+    tests: Vec<TestScores>,
 }
 
 /// Names of the measured rows in the headings of columns, by [`column_key`].
 type DataNames = BTreeMap<String, String>;
 
-impl VersionComparison {
-    /// Compares weights. `known` are metrics whose direction the recipe of a job states.
-    ///
-    /// # Errors
-    /// If `order` names a metric that the comparison lacks.
-    pub fn of(all: &[Scored], known: &[Metric], order: &Order) -> Result<Self, UnknownColumn> {
-        let names = data_names(all);
-        let mut models = Vec::from_iter(all.iter().map(|it| it.row(&names)));
-        let mut metrics = metrics(all, &models, known);
-        let ranking = match order.metric.as_deref() {
-            Some(name) => Some(named(&metrics, name)?.clone()),
-            None => usual_ranking(all, &models, &metrics).cloned(),
-        };
-        models.sort_by(|a, b| a.reference.cmp(&b.reference));
-        let sort = order.sort.as_deref();
-        if sort.is_none_or(|name| !BY_REFERENCE.contains(&name)) {
-            if let Some(metric) = &ranking {
-                models.sort_by(|a, b| best_first(a, b, metric, true));
-            }
-            if let Some(name) = sort {
-                sort_by_metric(&mut models, named(&metrics, name)?);
-            }
-        }
-        metrics.sort_by_key(|it| Some(it) != ranking.as_ref());
-        let mut warnings = Vec::from_iter(ranking_warning(&models, ranking.as_ref()));
-        warnings.extend(ranking.as_ref().and_then(no_ranking_warning));
-        warnings.extend(condition_warnings(all, &names));
-        warnings.extend(mark_warnings(all, &names));
-        let (metric, goal) = ranking.map(|it| (it.name, it.goal)).unzip();
-        Ok(Self { metric, goal, metrics, models, warnings })
-    }
+/// Compares versions, and jobs beside them. `known` are metrics whose direction the recipe of a job states.
+///
+/// # Errors
+/// If `order` names a column that the comparison lacks.
+pub fn compare_scored(
+    all: &[Scored],
+    known: &[Metric],
+    order: &Order,
+) -> Result<Comparison, UnknownColumn> {
+    let names = data_names(all);
+    let jobs = Vec::from_iter(all.iter().map(|it| it.tested_row(&names)));
+    let mut metrics = metrics(all, &jobs, known);
+    let ranking = match order.metric.as_deref() {
+        Some(name) => order::named(&metrics, name)?.clone(),
+        None => usual_ranking(all, &jobs, &metrics),
+    };
+    metrics.retain(|metric| *metric != ranking);
+    metrics.insert(0, ranking.clone());
+    let mut comparison = Comparison {
+        metric: ranking.name.clone(),
+        goal: ranking.goal,
+        keys: Vec::new(),
+        metrics,
+        jobs,
+        groups: Vec::new(),
+        warnings: Vec::new(),
+        has_versions: true,
+    };
+    // The name of a version is its reference, by which `job` sorts.
+    let sort = order.sort.as_deref().map(|column| if column == "name" { "job" } else { column });
+    order::sort(&mut comparison, &[], sort)?;
+    comparison.warnings.extend(ranking_warning(&comparison.jobs, &ranking));
+    comparison.warnings.extend(no_ranking_warning(&ranking));
+    comparison.warnings.extend(condition_warnings(all, &names));
+    comparison.warnings.extend(mark_warnings(all, &names));
+    Ok(comparison)
 }
 
 /// Returns the warnings about the trainings of a model's versions, and the reasons why their test scores are
@@ -133,15 +87,23 @@ impl Scored {
     /// Returns what a version of the model `name` keeps.
     #[must_use]
     pub fn of_version(name: &ModelName, version: VersionLine) -> Self {
-        Self {
-            of: Contestant::Version(VersionId { name: name.clone(), number: version.number }),
-            aliases: version.aliases,
-            from: version.origin.name,
-            main: version.main,
-            goal: version.goal,
-            validation: version.validation,
-            tests: version.tests,
+        let id = VersionId { name: name.clone(), number: version.number };
+        let mut row = Row::of_version(id, version.origin.name, version.aliases);
+        for (name, value) in version.validation {
+            row.metrics.insert(eval_metric_name(&name), Measurement::once(value, None));
         }
+        Self { row, main: version.main, goal: version.goal, tests: version.tests }
+    }
+
+    /// Returns a `row` of a `comparison` of jobs, with the `tests` that count for it.
+    #[must_use]
+    pub fn of_job(comparison: &Comparison, row: &Row, tests: Vec<TestScores>) -> Self {
+        let mut row = row.clone();
+        row.values.clear();
+        for metric in comparison.metrics.iter().filter(|it| it.source != MetricSource::HeldOut) {
+            row.metrics.remove(&metric.name);
+        }
+        Self { row, main: Some(MainScore::of_training(&comparison.metric)), goal: None, tests }
     }
 
     /// Iterates over the test scores, oldest first, so that a repeated evaluation replaces them.
@@ -150,17 +112,14 @@ impl Scored {
         tests.flat_map(|test| test.values.iter().map(move |(name, value)| (test, name, *value)))
     }
 
-    fn row(&self, names: &DataNames) -> ScoredRow {
-        let validation = self.validation.iter().map(|(name, it)| (eval_metric_name(name), *it));
-        let tests = self.test_scores().map(|(test, score, value)| {
-            (column_of(score, &names[&column_key(test, score)]), value)
-        });
-        ScoredRow {
-            reference: self.of.clone(),
-            aliases: self.aliases.clone(),
-            from: self.from.clone(),
-            scores: validation.chain(tests).collect(),
+    /// Returns the row with its test scores.
+    fn tested_row(&self, names: &DataNames) -> Row {
+        let mut row = self.row.clone();
+        for (test, score, value) in self.test_scores() {
+            let column = column_of(score, &names[&column_key(test, score)]);
+            row.metrics.insert(column, Measurement::once(value, row.result_step));
         }
+        row
     }
 
     /// Returns whether a metric has the main score of the training or of an evaluation.
@@ -191,8 +150,8 @@ fn data_names(all: &[Scored]) -> DataNames {
 }
 
 /// Returns the metrics of any row: test scores before those of validations, and main ones first.
-fn metrics(all: &[Scored], rows: &[ScoredRow], known: &[Metric]) -> Vec<Metric> {
-    let names = BTreeSet::from_iter(rows.iter().flat_map(|row| row.scores.keys()));
+fn metrics(all: &[Scored], rows: &[Row], known: &[Metric]) -> Vec<Metric> {
+    let names = BTreeSet::from_iter(rows.iter().flat_map(|row| row.metrics.keys()));
     let metric = |name: &String| {
         let score = score_in(name);
         let stated = known.iter().find(|it| score_in(&it.name) == score);
@@ -210,26 +169,28 @@ fn metrics(all: &[Scored], rows: &[ScoredRow], known: &[Metric]) -> Vec<Metric> 
     metrics
 }
 
-/// Returns the main score that most rows have. Of equal ones it is the first, and so that of a test.
-fn usual_ranking<'a>(
-    all: &[Scored],
-    rows: &[ScoredRow],
-    metrics: &'a [Metric],
-) -> Option<&'a Metric> {
-    metrics.iter().rev().max_by_key(|metric| {
-        let count = rows.iter().filter(|row| row.scores.contains_key(&metric.name)).count();
+/// Returns the main score that most rows have, or without any score the validation loss. Of equal ones
+/// it is the first, and so that of a test.
+fn usual_ranking(all: &[Scored], rows: &[Row], metrics: &[Metric]) -> Metric {
+    let most = metrics.iter().rev().max_by_key(|metric| {
+        let count = rows.iter().filter(|row| row.metrics.contains_key(&metric.name)).count();
         (all.iter().any(|it| it.has_main(metric)), count)
+    });
+    most.cloned().unwrap_or_else(|| Metric {
+        name: eval_metric_name("loss"),
+        goal: SweepGoal::Minimize,
+        source: MetricSource::HeldOut,
     })
 }
 
 /// Returns a warning if the ranking metric does not tell which row is the best.
-fn ranking_warning(rows: &[ScoredRow], ranking: Option<&Metric>) -> Option<String> {
+fn ranking_warning(rows: &[Row], Metric { name, source, .. }: &Metric) -> Option<String> {
     let advice = "`fleetune eval MODEL --fleet --data FILE` scores models on the same rows";
-    let Some(Metric { name, source, .. }) = ranking else {
+    if rows.iter().all(|row| row.metrics.is_empty()) {
         return Some(format!("none of these models has a score; {advice}"));
-    };
-    let lacking = rows.iter().filter(|row| !row.scores.contains_key(name));
-    let lacking = Vec::from_iter(lacking.map(|row| row.reference.clone()));
+    }
+    let lacking = rows.iter().filter(|row| !row.metrics.contains_key(name));
+    let lacking = Vec::from_iter(lacking.map(|row| row.of.clone()));
     let mut faults = Vec::new();
     if *source == MetricSource::HeldOut && rows.len() - lacking.len() > 1 {
         faults.push(format!(
@@ -248,7 +209,7 @@ fn condition_warnings(all: &[Scored], names: &DataNames) -> Vec<String> {
     for scored in all {
         for (test, name, _) in scored.test_scores() {
             let score = Score {
-                of: scored.of.clone(),
+                of: scored.row.of.clone(),
                 name,
                 rows_name: test.rows_name.clone(),
                 column: names[&column_key(test, name)].clone(),
@@ -265,7 +226,7 @@ fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
     let mut marks = BTreeMap::new();
     for scored in all {
         for (test, name, _) in scored.test_scores() {
-            marks.insert((&scored.of, &names[&column_key(test, name)], name), &test.mark);
+            marks.insert((&scored.row.of, &names[&column_key(test, name)], name), &test.mark);
         }
     }
     let marks = marks.into_iter();
@@ -276,40 +237,12 @@ fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
         .collect()
 }
 
-impl ScoreRow for ScoredRow {
-    fn score(&self, metric: &str) -> Option<f64> {
-        self.scores.get(metric).copied()
-    }
-}
-
-impl Subject for Contestant {
-    fn name(all: &[Self]) -> String {
-        let first = Vec::from_iter(all.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
-        match all.len().saturating_sub(NAMED_MAX) {
-            0 => first,
-            more => format!("{first} and {more} more"),
-        }
-    }
-}
-
-impl fmt::Display for Contestant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(id) => id.fmt(f),
-            Self::Job(id) => write!(f, "job:{id}"),
-        }
-    }
-}
-
-impl Serialize for Contestant {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::JobId;
+
     use super::*;
+    use crate::compare::to_csv;
 
     fn test(rows: &str, tokens: u32, value: f64) -> TestScores {
         let conditions =
@@ -321,36 +254,53 @@ mod tests {
         .unwrap()
     }
 
-    fn version(number: u64, loss: f64, tests: &[TestScores]) -> Scored {
-        Scored {
-            of: Contestant::Version(VersionId { name: "m".parse().unwrap(), number }),
-            aliases: Vec::new(),
-            from: String::new(),
-            main: Some(MainScore::of_training("eval_loss")),
-            goal: None,
-            validation: [("loss".to_owned(), loss)].into(),
-            tests: tests.into(),
-        }
+    fn validated(number: u64, metric: &str, value: f64) -> Scored {
+        let id = VersionId { name: "m".parse().unwrap(), number };
+        let mut row = Row::of_version(id, "job:1".into(), Vec::new());
+        row.metrics.insert(metric.into(), Measurement::once(value, None));
+        Scored { row, main: Some(MainScore::of_training(metric)), goal: None, tests: Vec::new() }
     }
 
-    fn compared(all: &[Scored], metric: Option<&str>) -> (String, VersionComparison) {
+    fn version(number: u64, loss: f64, tests: &[TestScores]) -> Scored {
+        Scored { tests: tests.into(), ..validated(number, "eval_loss", loss) }
+    }
+
+    fn job(id: u64, loss: f64, tests: &[TestScores]) -> Scored {
+        let mut scored = version(0, loss, tests);
+        scored.row.of = Contestant::Job(JobId(id));
+        scored
+    }
+
+    fn references(comparison: &Comparison) -> String {
+        Vec::from_iter(comparison.jobs.iter().map(|it| it.of.to_string())).join(" ")
+    }
+
+    fn compared(all: &[Scored], metric: Option<&str>) -> (String, Comparison) {
         let order = Order { metric: metric.map(Into::into), sort: None };
-        let found = VersionComparison::of(all, &[], &order).unwrap();
-        (Vec::from_iter(found.models.iter().map(|it| it.reference.to_string())).join(" "), found)
+        let found = compare_scored(all, &[], &order).unwrap();
+        (references(&found), found)
+    }
+
+    #[test]
+    fn a_csv_file_begins_with_references_and_has_no_step_of_a_version() {
+        let (_, found) = compared(&[version(1, 0.5, &[])], None);
+        let expected = "reference,aliases,from,eval_loss,eval_loss_step,eval_loss_best,\
+                        eval_loss_best_step,tags,note\r\nmodel:m@1,,job:1,0.5,,,,,\r\n";
+        assert_eq!(String::from_utf8(to_csv(&found).unwrap()).unwrap(), expected);
     }
 
     #[test]
     fn the_newest_test_score_ranks_unless_fewer_models_have_it() {
         let first = version(1, 0.1, &[test("a", 8, 0.9), test("a", 8, 0.2)]);
-        let job = Scored { of: Contestant::Job(JobId(7)), ..version(0, 0.3, &[test("a", 8, 0.5)]) };
-        let (order, found) = compared(&[first.clone(), job.clone()], None);
+        let trained = job(7, 0.3, &[test("a", 8, 0.5)]);
+        let (order, found) = compared(&[first.clone(), trained.clone()], None);
         assert_eq!((&*order, &found.warnings[..]), ("job:7 model:m@1", &[][..]));
-        assert_eq!(found.metric.unwrap(), "exact_match@test.csv");
+        assert_eq!(found.metric, "exact_match@test.csv");
 
-        let tied = Scored { of: Contestant::Job(JobId(8)), ..version(0, 0.2, &job.tests) };
-        assert_eq!(compared(&[job.clone(), tied], None).0, "job:8 job:7");
+        let tied = job(8, 0.2, &trained.tests);
+        assert_eq!(compared(&[trained.clone(), tied], None).0, "job:8 job:7");
 
-        let all = [first, job, version(2, 0.2, &[])];
+        let all = [first, trained, version(2, 0.2, &[])];
         let (order, found) = compared(&all, None);
         assert_eq!(order, "model:m@1 model:m@2 job:7");
         assert!(found.warnings[0].contains("`eval_loss` may not be comparable"), "{found:?}");
@@ -368,8 +318,7 @@ mod tests {
         ];
         let numbers = |sort: &str| {
             let order = Order { metric: None, sort: Some(sort.into()) };
-            let models = VersionComparison::of(&all, &[], &order).unwrap().models;
-            Vec::from_iter(models.iter().map(|it| it.reference.to_string())).join(" ")
+            references(&compare_scored(&all, &[], &order).unwrap())
         };
         assert_eq!(numbers("eval_loss"), "model:m@2 model:m@1 model:m@3");
         assert_eq!(numbers("name"), "model:m@1 model:m@2 model:m@3");
@@ -377,8 +326,7 @@ mod tests {
 
     #[test]
     fn a_metric_that_only_describes_a_run_gets_the_warning_of_jobs() {
-        let validation = [("completions/mean_length".to_owned(), 9.0)].into();
-        let all = [Scored { validation, ..version(1, 0.0, &[]) }];
+        let all = [validated(1, "eval_completions/mean_length", 9.0)];
         let (_, found) = compared(&all, Some("completions/mean_length"));
         assert!(found.warnings[0].contains("does not measure quality"), "{found:?}");
     }
@@ -386,10 +334,8 @@ mod tests {
     #[test]
     fn a_score_has_the_direction_that_its_training_gave_it() {
         let with_errors = |number, errors| Scored {
-            main: Some(MainScore::of_training("eval_errors")),
             goal: Some(SweepGoal::Minimize),
-            validation: [("errors".to_owned(), errors)].into(),
-            ..version(number, 0.0, &[])
+            ..validated(number, "eval_errors", errors)
         };
         let all = [with_errors(1, 5.0), with_errors(2, 3.0)];
         assert_eq!(compared(&all, None).0, "model:m@2 model:m@1");
