@@ -36,15 +36,15 @@ struct Lab<'a> {
     options: &'a Options,
     fleet: Fleet,
     client: Client,
-    http: ureq::Agent,
+    http: reqwest::Client,
     home: TempDir,
 }
 
 pub(crate) async fn measure(options: &Options) -> Result<Table> {
     let fleet = Fleet::start(&options.program, 1, &options.folder).await?;
-    let http = ureq::Agent::config_builder().proxy(None).timeout_global(Some(TIMEOUT));
+    let http = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build()?;
     let (client, home) = (Client::connect(&fleet.url(0))?, TempDir::new_in(&options.folder)?);
-    let lab = Lab { options, fleet, client, http: http.build().into(), home };
+    let lab = Lab { options, fleet, client, http, home };
     let mut agent = lab.command(&["agent", "--device", "cpu", "--vram", "4GiB", "--data-dir", "a"]);
     agent.args(["--join", &lab.fleet.url(0)]);
     let _agent = Server::start(&mut agent, lab.home.path().join("agent.log"))?;
@@ -137,12 +137,12 @@ impl Lab<'_> {
     }
 
     /// Asks a model for one token, and returns the milliseconds that it took.
-    fn ask(&self, model: &str) -> Result<f64> {
+    async fn ask(&self, model: &str) -> Result<f64> {
         let messages = json!([{"role": "user", "content": "What is Fleetune?"}]);
         let body = json!({"model": model, "messages": messages, "max_tokens": 1, "temperature": 0});
         let request = self.http.post(self.fleet.url(0) + "/v1/chat/completions");
-        let (request, begun) = (request.content_type("application/json"), Instant::now());
-        block_in_place(|| request.send(body.to_string())?.body_mut().read_to_vec())?;
+        let (request, begun) = (request.json(&body), Instant::now());
+        request.send().await?.error_for_status()?.bytes().await?;
         Ok(ms(begun.elapsed()))
     }
 
@@ -183,16 +183,22 @@ impl Lab<'_> {
 
     async fn requests(&self) -> Result<Vec<(&'static str, f64)>> {
         // The first request starts the server.
-        BY_JOB_AND_ALIAS.into_iter().try_for_each(|model| self.ask(model).map(drop))?;
+        for model in BY_JOB_AND_ALIAS {
+            self.ask(model).await?;
+        }
         let (mut pairs, mut cpu_ms) = (vec![[0.0; 2]; PAIRS], [0.0; 2]);
         for (turn, pair) in pairs.iter_mut().enumerate() {
             for side in sides(turn) {
-                pair[side] = self.ask(BY_JOB_AND_ALIAS[side])?;
+                pair[side] = self.ask(BY_JOB_AND_ALIAS[side]).await?;
             }
         }
         for side in (0..BLOCKS).flat_map(sides) {
-            let block =
-                async || (0..BLOCK).try_for_each(|_| self.ask(BY_JOB_AND_ALIAS[side]).map(drop));
+            let block = async || -> Result<()> {
+                for _ in 0..BLOCK {
+                    self.ask(BY_JOB_AND_ALIAS[side]).await?;
+                }
+                Ok(())
+            };
             cpu_ms[side] += self.cpu_ms(block).await? / (BLOCKS * BLOCK) as f64;
         }
         let median = |of: fn(&[f64; 2]) -> f64| percentile(pairs.iter().map(of), 50);

@@ -7,12 +7,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use fleetune_http::Poster;
 use fleetune_shared::{JobId, NotifyTarget};
 use parking_lot::Mutex;
 
 use super::message::Message;
 use super::outbox::{Outbox, Receiver};
-use super::transport::{SendError, http_agent, send};
+use super::transport::{SendError, send};
 
 /// Message for one receiver.
 #[derive(Clone)]
@@ -67,11 +68,11 @@ fn run(
     records: &Path,
     report: impl Fn(JobId, String),
 ) {
-    let (agent, mut outbox) = (http_agent(), Outbox::new());
+    let (poster, mut outbox) = (Poster::with_proxies(), Outbox::new());
     loop {
         let now = Instant::now();
         while let Some((receiver, delivery)) = outbox.begin(now) {
-            attempt(agent.clone(), receiver, delivery, events);
+            attempt(poster.clone(), receiver, delivery, events);
         }
         match queue.recv_timeout(outbox.next_due().map_or(Duration::MAX, |(due, _)| due - now)) {
             Ok(Event::Queued(receiver, delivery)) => {
@@ -99,16 +100,11 @@ fn run(
 }
 
 /// Makes an attempt on a thread of its own.
-fn attempt(
-    agent: ureq::Agent,
-    receiver: Receiver,
-    delivery: Delivery,
-    events: &mpsc::Sender<Event>,
-) {
+fn attempt(poster: Poster, receiver: Receiver, delivery: Delivery, events: &mpsc::Sender<Event>) {
     let events = events.clone();
     let end = move |sent| _ = events.send(Event::Attempted(receiver, sent));
     let end_early = end.clone();
-    let sending = move || end(send(&agent, &delivery.target, &delivery.message));
+    let sending = move || end(send(&poster, &delivery.target, &delivery.message));
     if let Err(error) = thread::Builder::new().spawn(sending) {
         end_early(Err(error.into()));
     }

@@ -6,10 +6,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use fleetune_http::{HttpFailure, Poster};
 use fleetune_shared::NotifyTarget;
 use fleetune_shared::retry_after::retry_after;
-use fleetune_shared::secret::Secret;
-use ureq::tls::{RootCerts, TlsConfig};
 
 use super::message::Message;
 
@@ -31,41 +30,38 @@ impl From<io::Error> for SendError {
     }
 }
 
-impl From<ureq::Error> for SendError {
-    fn from(error: ureq::Error) -> Self {
-        use ureq::Error::{HostNotFound, Io, Timeout};
-        let why = match error {
-            Timeout(_) => "no answer in time".into(),
-            HostNotFound => "unknown host".into(),
-            Io(error) => format!("no connection ({})", error.kind()),
-            _ => "invalid URL, certificate or answer".into(),
+impl From<reqwest::Error> for SendError {
+    fn from(error: reqwest::Error) -> Self {
+        let why = match HttpFailure::from(error) {
+            HttpFailure::Timeout => "no answer in time".into(),
+            HttpFailure::UnknownHost => "unknown host".into(),
+            HttpFailure::Connection(cause) => format!("no connection: {cause}"),
+            HttpFailure::Tls(_) | HttpFailure::Invalid => {
+                "invalid URL, certificate or answer".into()
+            }
         };
         Self { why, retry: Some(Duration::ZERO) }
     }
 }
 
-pub(super) fn http_agent() -> ureq::Agent {
-    let tls = TlsConfig::builder().root_certs(RootCerts::PlatformVerifier).build();
-    let config = ureq::Agent::config_builder().timeout_global(Some(TIME_MAX)).tls_config(tls);
-    // A redirect would turn the POST into a GET without the message.
-    config.max_redirects(0).http_status_as_error(false).build().new_agent()
-}
-
 pub(super) fn send(
-    agent: &ureq::Agent,
+    poster: &Poster,
     target: &NotifyTarget,
     message: &Message,
 ) -> Result<(), SendError> {
     let json = serde_json::to_vec(message).map_err(io::Error::from)?;
-    // A user chooses the URL, so a listener on loopback must not take the request as its owner's.
-    let post = |url: &Secret<String>| agent.post(url.expose()).header("via", "1.1 fleetune");
-    let answer = match target {
-        NotifyTarget::Webhook(url) => {
-            post(url).header("content-type", "application/json").send(&json)?
+    let request = match target {
+        NotifyTarget::Webhook(url) => poster
+            .post(url.expose(), TIME_MAX)?
+            .header("content-type", "application/json")
+            .body(json),
+        NotifyTarget::Ntfy(url) => {
+            poster.post(url.expose(), TIME_MAX)?.body(message.content.clone())
         }
-        NotifyTarget::Ntfy(url) => post(url).send(&message.content)?,
         NotifyTarget::Program(path) => return Ok(run(path, &json)?),
     };
+    // A user chooses the URL, so a listener on loopback must not take the request as its owner's.
+    let answer = request.header("via", "1.1 fleetune").send()?;
     outcome(answer.status().as_u16(), retry_after(answer.headers(), SystemTime::now()))
 }
 

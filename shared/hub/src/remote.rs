@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use fleetune_http::{USER_AGENT, root_cause};
 use fleetune_spec::abridge::abridged;
 use futures::stream::LocalBoxStream;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -139,7 +140,7 @@ impl Remote {
         let failed = |error: &dyn std::error::Error| {
             HubError::new(
                 HubErrorKind::Io,
-                format!("cannot start the hub's client: {}", cause(error)),
+                format!("cannot start the hub's client: {}", root_cause(error)),
             )
         };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -311,7 +312,7 @@ impl Remote {
                 self.no_hub(subject, "the answer is not the expected JSON").into()
             }
             RequestError::Http(source) if is_certificate_error(&source) => {
-                let why = cause(&source.without_url());
+                let why = root_cause(&source.without_url());
                 let error = self.unreachable(subject, &why, Transient::NoConnection).error;
                 let place =
                     if cfg!(target_os = "macos") { "the keychain" } else { "SSL_CERT_FILE" };
@@ -325,7 +326,7 @@ impl Remote {
             RequestError::Http(source) => {
                 let transient =
                     if source.is_connect() { Transient::NoConnection } else { Transient::Fault };
-                self.unreachable(subject, &cause(&source.without_url()), transient)
+                self.unreachable(subject, &root_cause(&source.without_url()), transient)
             }
             RequestError::Address(_) => self.no_hub(subject, &error.to_string()).into(),
             RequestError::Xet(_) => self.unreachable(subject, &error.to_string(), Transient::Fault),
@@ -345,9 +346,7 @@ impl Remote {
 }
 
 fn http_client() -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
-        .user_agent(concat!("fleetune/", env!("CARGO_PKG_VERSION")))
-        .connect_timeout(Duration::from_secs(10))
+    reqwest::Client::builder().user_agent(USER_AGENT).connect_timeout(Duration::from_secs(10))
 }
 
 /// Returns the hub's own reason for a refusal, as one short line without the `token`.
@@ -417,18 +416,9 @@ fn refusal(status: u16, subject: &str, repo: &RepoId, host: &str, has_token: boo
     }
 }
 
-fn innermost<'a>(error: &'a (dyn std::error::Error + 'a)) -> &'a (dyn std::error::Error + 'a) {
-    error.source().map_or(error, innermost)
-}
-
-/// Returns the first cause of an error, which says the most.
-fn cause(error: &dyn std::error::Error) -> String {
-    innermost(error).to_string()
-}
-
 /// Returns whether TLS refused the server's certificate. rustls's error is hidden in an `io::Error`.
 fn is_certificate_error(error: &reqwest::Error) -> bool {
-    error.is_connect() && cause(error).contains("invalid peer certificate")
+    error.is_connect() && root_cause(error).contains("invalid peer certificate")
 }
 
 fn is_json_error(error: &reqwest::Error) -> bool {

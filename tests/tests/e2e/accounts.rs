@@ -15,7 +15,7 @@ use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::PROGRAM;
@@ -109,10 +109,9 @@ fn status(address: &str, path: &str, header: &str) -> String {
 
 /// Signs in as a browser does, and returns the header that the browser then sends.
 fn sign_in(address: &str, token: &Value) -> String {
-    let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
-    let request =
-        agent.post(format!("http://{address}/api/login")).content_type("application/json");
-    let reply = request.send(format!(r#"{{"token": {token}}}"#)).unwrap();
+    let client = reqwest::blocking::Client::builder().no_proxy().build().unwrap();
+    let request = client.post(format!("http://{address}/api/login"));
+    let reply = request.json(&json!({"token": token})).send().unwrap().error_for_status().unwrap();
     let (cookie, _) = reply.headers()["set-cookie"].to_str().unwrap().split_once(';').unwrap();
     format!("cookie: {cookie}\r\n")
 }

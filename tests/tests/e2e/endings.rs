@@ -113,8 +113,8 @@ impl Fleet {
 
     /// Returns the JSON that a page shows.
     fn page(&self, path: &str) -> Value {
-        let mut reply = ureq::get(format!("{}/api/{path}", self.lab.0.url())).call().unwrap();
-        serde_json::from_str(&reply.body_mut().read_to_string().unwrap()).unwrap()
+        let reply = reqwest::blocking::get(format!("{}/api/{path}", self.lab.0.url())).unwrap();
+        reply.error_for_status().unwrap().json().unwrap()
     }
 
     #[track_caller]

@@ -10,7 +10,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use fleetune_test_support::FamilyTemplate;
 use fleetune_tests::{Process, Sandbox, fixture, wait_for};
 use serde_json::{Value, json};
-use ureq::tls::TlsConfig;
 
 use crate::PROGRAM;
 use crate::serving::{Api, read, with};
@@ -444,7 +443,7 @@ impl Lab {
             server.output().lines().find_map(|line| serde_json::from_str(line).ok())
         });
         let url = format!("http://{}/v1", ready["address"].as_str().unwrap());
-        let local = Api::new(url, "unused", TlsConfig::default());
+        let local = Api::new(url, "unused");
         for (api, model) in [(local, "adapter"), (Api::of(&self.0), "job:1")] {
             let body = json!({"model": model, "temperature": 0, "return_token_ids": true});
             let (_, reply) = read(api.send("/chat/completions", &with(body, &request)));

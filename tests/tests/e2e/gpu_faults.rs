@@ -10,7 +10,6 @@ use fleetune_tests::lab::Lab;
 use fleetune_tests::{Process, command, fixture, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use ureq::tls::TlsConfig;
 
 use crate::PROGRAM;
 use crate::serving::{Api, read, recipe};
@@ -46,7 +45,7 @@ fn a_server_needs_only_its_own_kernels_and_ends_with_a_lasting_error() {
     let url = wait_for("the server", || {
         Some(llama.output().split_once("tiny-llama at ")?.1.split_once(';')?.0.to_owned())
     });
-    let api = Api::new(url, "unused", TlsConfig::default());
+    let api = Api::new(url, "unused");
     assert_eq!(ask(&api, "tiny-llama").0, 200);
     fs::write(&trigger, "1").unwrap();
     assert_eq!(ask(&api, "tiny-llama").0, 503);

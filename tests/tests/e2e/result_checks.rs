@@ -47,12 +47,8 @@ fn a_bad_result_gets_its_warning_in_every_view_and_succeeds() {
     assert!(lab.run("sweep best bad", 0, WORSE).contains("check_result: true"));
     lab.run("adapters card 1", 0, WORSE);
     lab.run("answers 1", 0, "");
-    let page = ureq::get(format!("{}/api/jobs/1", lab.0.url()))
-        .call()
-        .unwrap()
-        .into_body()
-        .read_to_string();
-    assert!(page.unwrap().contains(WORSE));
+    let page = reqwest::blocking::get(format!("{}/api/jobs/1", lab.0.url())).unwrap();
+    assert!(page.text().unwrap().contains(WORSE));
 
     lab.run("model register 1 bad", 0, WORSE);
     lab.run("model show bad", 0, &format!("version 1: {WORSE}"));

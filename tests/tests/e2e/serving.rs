@@ -17,10 +17,9 @@ use fleetune_tests::lab::{Lab, peak_and_reserved, qlora};
 use fleetune_tests::{
     Process, Sandbox, TIMEOUT, command_at_home, reserved_address, wait_for, wait_until,
 };
+use reqwest::Certificate;
+use reqwest::blocking::{Client, Response};
 use serde_json::{Value, json};
-use ureq::http::Response;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::{Agent, Body};
 
 use crate::PROGRAM;
 use crate::full_size::EIGHT_LAYERS;
@@ -31,35 +30,41 @@ const QUESTION: &str = "What is Fleetune?";
 
 /// Client of OpenAI's routes.
 pub(crate) struct Api {
-    agent: Agent,
+    client: Client,
     url: String,
     authorization: String,
 }
 
 impl Api {
-    pub(crate) fn new(url: String, key: &str, tls: TlsConfig) -> Self {
-        let config = Agent::config_builder().http_status_as_error(false).proxy(None);
-        let agent = config.timeout_global(Some(TIMEOUT)).tls_config(tls).build().into();
-        Self { agent, url, authorization: format!("Bearer {key}") }
+    pub(crate) fn new(url: String, key: &str) -> Self {
+        Self::trusting(url, key, &[])
+    }
+
+    /// Returns a client that trusts the certificate authorities of a `bundle` in PEM.
+    pub(crate) fn trusting(url: String, key: &str, bundle: &[u8]) -> Self {
+        let roots = Certificate::from_pem_bundle(bundle).unwrap();
+        let builder = Client::builder().no_proxy().http1_only().timeout(TIMEOUT);
+        let client = builder.tls_certs_only(roots).build().unwrap();
+        Self { client, url, authorization: format!("Bearer {key}") }
     }
 
     pub(crate) fn of(sandbox: &Sandbox) -> Self {
-        Self::new(format!("{}/v1", sandbox.url()), "unused", TlsConfig::default())
+        Self::new(format!("{}/v1", sandbox.url()), "unused")
     }
 
     pub(crate) fn get(&self, path: &str) -> (u16, Value) {
         read(self.fetch(path))
     }
 
-    pub(crate) fn fetch(&self, path: &str) -> Response<Body> {
-        let request = self.agent.get(format!("{}{path}", self.url));
-        request.header("authorization", &self.authorization).call().unwrap()
+    pub(crate) fn fetch(&self, path: &str) -> Response {
+        let request = self.client.get(format!("{}{path}", self.url));
+        request.header("authorization", &self.authorization).send().unwrap()
     }
 
-    pub(crate) fn send(&self, path: &str, body: &Value) -> Response<Body> {
-        let request = self.agent.post(format!("{}{path}", self.url));
+    pub(crate) fn send(&self, path: &str, body: &Value) -> Response {
+        let request = self.client.post(format!("{}{path}", self.url));
         let request = request.header("authorization", &self.authorization);
-        request.content_type("application/json").send(body.to_string()).unwrap()
+        request.json(body).send().unwrap()
     }
 
     /// Sends a request that declares a body of `bytes`, and returns its connection.
@@ -89,13 +94,13 @@ impl Api {
     }
 }
 
-pub(crate) fn read(response: Response<Body>) -> (u16, Value) {
+pub(crate) fn read(response: Response) -> (u16, Value) {
     let status = response.status().as_u16();
-    (status, serde_json::from_reader(BufReader::new(response.into_body().into_reader())).unwrap())
+    (status, serde_json::from_reader(BufReader::new(response)).unwrap())
 }
 
-fn events(response: Response<Body>) -> impl Iterator<Item = String> {
-    let lines = BufReader::new(response.into_body().into_reader()).lines();
+fn events(response: Response) -> impl Iterator<Item = String> {
+    let lines = BufReader::new(response).lines();
     lines.filter_map(|line| Some(line.unwrap().strip_prefix("data: ")?.to_owned()))
 }
 
@@ -180,7 +185,7 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let answers = thread::scope(|scope| {
         names.map(|name| scope.spawn(|| api.answer(name))).map(|it| it.join().unwrap())
     });
-    let own = Api::new(format!("{}/models/{lora}", sandbox.url()), "unused", TlsConfig::default());
+    let own = Api::new(format!("{}/models/{lora}", sandbox.url()), "unused");
     let input = json!({"input": QUESTION, "temperature": 0, "max_output_tokens": 8});
     let response = read(own.send("/v1/responses", &input)).1;
     assert_eq!(response["output"][0]["content"][0]["text"], answers[0], "{response}");
@@ -274,7 +279,7 @@ fn a_reward_model_and_its_merge_score_as_its_validation_did() {
     let loss = sandbox.show(1)["eval_loss"].as_f64().unwrap();
     sandbox.json(&["merge", "1", "--fleet"]).unwrap();
     assert_eq!(sandbox.wait_job(2)["phase"], "succeeded");
-    let api = Api::new(sandbox.url(), "unused", TlsConfig::default());
+    let api = Api::new(sandbox.url(), "unused");
     for model in ["job:1", "job:2"] {
         let [chosen, rejected] = ["chosen", "rejected"].map(|side| {
             let (_, reply) =
@@ -464,12 +469,7 @@ fn no_user_reaches_the_adapter_of_another() {
     }
     let variables = run(Some(&tokens[0]), "env").unwrap();
     let bundle = fs::read(variables["SSL_CERT_FILE"].as_str().unwrap()).unwrap();
-    let roots = parse_pem(&bundle).filter_map(|item| match item.unwrap() {
-        PemItem::Certificate(root) => Some(root),
-        _ => None,
-    });
-    let tls = TlsConfig::builder().root_certs(RootCerts::from(roots)).build();
-    let api = |key: &str| Api::new(format!("https://{address}/v1"), key, tls.clone());
+    let api = |key: &str| Api::trusting(format!("https://{address}/v1"), key, &bundle);
     let [ann, bob, vic] = tokens.each_ref().map(|token| api(token));
 
     let anns = ann.answer("job:last");

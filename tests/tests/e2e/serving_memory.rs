@@ -8,7 +8,6 @@ use std::{env, thread};
 use fleetune_shared::Endpoint;
 use fleetune_tests::{Process, command_at_home, fixture, reserved_address, wait_until};
 use serde_json::{Value, json};
-use ureq::tls::TlsConfig;
 
 use crate::PROGRAM;
 use crate::serving::{Api, read, with};
@@ -137,10 +136,9 @@ fn product(factors: usize, letters: usize) -> Value {
 
 /// Checks that a request gets an answer or a refusal. Returns its status, and the unread rest.
 fn ask(api: &Api, path: &str, body: &Value) -> (u16, impl Send + use<>) {
-    let response = api.send(path, body);
+    let mut response = api.send(path, body);
     let (status, mut start) = (response.status().as_u16(), Vec::new());
-    let mut rest = response.into_body().into_reader();
-    rest.by_ref().take(READ_BYTES).read_to_end(&mut start).unwrap();
+    response.by_ref().take(READ_BYTES).read_to_end(&mut start).unwrap();
     let text = String::from_utf8_lossy(&start);
     assert!(matches!(status, 200 | 400 | 413 | 429), "{path}: {status} {text}");
     assert!(!text.contains("internal_error"), "{path}: {text}");
@@ -148,7 +146,7 @@ fn ask(api: &Api, path: &str, body: &Value) -> (u16, impl Send + use<>) {
         let reply: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(reply["error"]["message"].is_string(), status != 200, "{path}: {text}");
     }
-    (status, rest)
+    (status, response)
 }
 
 #[test]
@@ -164,7 +162,7 @@ fn every_request_gets_an_answer_or_a_refusal_and_the_server_lives() {
         .env("RAYON_NUM_THREADS", "2");
     let server = Process::spawn(&mut command, home.path().join("log"));
     wait_until("the server", || server.output().contains("serving "));
-    let api = &Api::new(format!("http://{address}"), "unused", TlsConfig::default());
+    let api = &Api::new(format!("http://{address}"), "unused");
 
     // As one tree of JSON, this answer alone would take more than the limit.
     let large = json!({

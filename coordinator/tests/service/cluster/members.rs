@@ -304,11 +304,10 @@ async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     .await;
     let replies = ["v1/models", "api/models", "api/jobs"].map(|path| {
         let url = format!("http://{}/{path}", cluster.members[0].address);
-        tokio::task::spawn_blocking(move || ureq::get(url).call().map(drop))
+        tokio::spawn(reqwest::get(url))
     });
     for reply in replies {
-        let reply = reply.await.unwrap();
-        assert!(matches!(reply, Err(ureq::Error::StatusCode(503))), "{reply:?}");
+        assert_eq!(reply.await.unwrap().unwrap().status(), 503);
     }
     let error = recover(cluster.members[0].folder.path()).unwrap_err().to_string();
     assert!(error.contains("stop it first"), "{error}");

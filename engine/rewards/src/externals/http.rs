@@ -1,6 +1,6 @@
 //! A server that gets each request by POST.
 
-use std::io;
+use std::io::Read;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -8,12 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use fleetune_http::{HttpFailure, Poster, root_cause};
 use fleetune_spec::Scores;
 use fleetune_spec::retry_after::retry_after;
 use fleetune_spec::secret_words::SecretWords;
-use ureq::Agent;
-use ureq::http::Uri;
-use ureq::tls::{RootCerts, TlsConfig};
+use http::Uri;
+use reqwest::Url;
+use reqwest::blocking::Response;
 
 use super::protocol::{Call, POLL, REPLY_BYTES_MAX, decode};
 use crate::score::excerpt;
@@ -37,19 +38,20 @@ enum Fault {
 /// Server with its connections.
 #[derive(Clone)]
 pub(super) struct Server {
-    agent: Agent,
+    poster: Poster,
+    /// URL as it is written.
     url: Uri,
+    /// URL as it is requested.
+    target: Url,
 }
 
 impl Server {
     pub(super) fn new(url: &str) -> Result<Self, String> {
-        let url = url.parse::<Uri>().ok().filter(|url| url.scheme().is_some());
-        let url = url.ok_or("`url` is invalid, expected one like http://127.0.0.1:9000/score")?;
-        let tls = TlsConfig::builder().root_certs(RootCerts::PlatformVerifier).build();
-        // The owner of the machine has allowed this host, not one that it redirects to.
-        let config = Agent::config_builder().max_redirects(0).http_status_as_error(false);
-        let config = if is_loopback(&url) { config.proxy(None) } else { config };
-        Ok(Self { agent: config.tls_config(tls).build().new_agent(), url })
+        let invalid = "`url` is invalid, expected one like http://127.0.0.1:9000/score";
+        let url = url.parse::<Uri>().ok().ok_or(invalid)?;
+        let target = target_of(&url).ok_or(invalid)?;
+        let poster = if is_loopback(&url) { Poster::direct() } else { Poster::with_proxies() };
+        Ok(Self { poster, url, target })
     }
 
     /// Returns the scores, or `None` if the call was stopped.
@@ -111,15 +113,15 @@ impl Server {
     }
 
     fn post(&self, line: &[u8], time: Duration) -> Result<String, Fault> {
-        let request = self.agent.post(&self.url).config().timeout_global(Some(time)).build();
-        let mut response = request.header("content-type", "application/json").send(line)?;
+        let request = self.poster.post(self.target.clone(), time)?.body(line.to_vec());
+        let response = request.header("content-type", "application/json").send()?;
         let status = response.status().as_u16();
         if (300..400).contains(&status) {
             let advice = "name the URL that it leads to";
             return Err(Fault::Lasting(format!("redirects with HTTP status {status}; {advice}")));
         }
         let wanted = retry_after(response.headers(), SystemTime::now());
-        let body = response.body_mut().with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
+        let body = body_of(response)?;
         let body = String::from_utf8_lossy(&body);
         let cause =
             || format!("replied with HTTP status {status} and {}", excerpt(&self.redact(&body)));
@@ -136,28 +138,36 @@ impl Server {
     }
 }
 
-impl From<ureq::Error> for Fault {
-    /// Words an error without ureq's own text, which may have the URL.
-    fn from(error: ureq::Error) -> Self {
-        use ureq::Error::{
-            BodyExceedsLimit, ConnectProxyFailed, ConnectionFailed, HostNotFound, Io, Timeout,
-        };
-        let passing = |cause: String| Self::Passing(cause, Duration::ZERO);
-        match error {
-            Timeout(_) => Self::Timeout,
-            HostNotFound => passing("unknown host".into()),
-            ConnectionFailed => passing("no connection".into()),
-            ConnectProxyFailed(_) => passing("no connection through the proxy".into()),
-            Io(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Self::Lasting(format!("failed in TLS: {error}"))
-            }
-            Io(error) => passing(error.to_string()),
-            BodyExceedsLimit(_) => {
-                Self::Lasting(format!("replied with more than {} MiB", REPLY_BYTES_MAX >> 20))
-            }
-            _ => Self::Lasting("gave no valid HTTP reply, or has an invalid certificate".into()),
+impl From<reqwest::Error> for Fault {
+    fn from(error: reqwest::Error) -> Self {
+        match HttpFailure::from(error) {
+            HttpFailure::Timeout => Self::Timeout,
+            HttpFailure::UnknownHost => Self::Passing("unknown host".into(), Duration::ZERO),
+            HttpFailure::Connection(cause) => Self::Passing(cause, Duration::ZERO),
+            HttpFailure::Tls(cause) => Self::Lasting(format!("failed in TLS: {cause}")),
+            HttpFailure::Invalid => Self::Lasting("gave no valid HTTP reply".into()),
         }
     }
+}
+
+fn body_of(response: Response) -> Result<Vec<u8>, Fault> {
+    let mut body = Vec::new();
+    let read = response.take(REPLY_BYTES_MAX + 1).read_to_end(&mut body);
+    read.map_err(|error| Fault::Passing(root_cause(&error), Duration::ZERO))?;
+    if body.len() as u64 > REPLY_BYTES_MAX {
+        let cause = format!("replied with more than {} MiB", REPLY_BYTES_MAX >> 20);
+        return Err(Fault::Lasting(cause));
+    }
+    Ok(body)
+}
+
+/// Returns the URL for the client. An owner's permission is checked against the host and the port of the
+/// [`Uri`], so the client's own parser must not choose others.
+fn target_of(url: &Uri) -> Option<Url> {
+    let mut target = Url::parse(&url.to_string()).ok()?;
+    target.set_host(Some(url.host()?)).ok()?;
+    target.set_port(url.port_u16()).ok()?;
+    url.scheme().and(Some(target))
 }
 
 fn is_loopback(url: &Uri) -> bool {

@@ -150,8 +150,8 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
     fleet.members[old].machine.signal(Signal::SIGSTOP);
     let asleep = sleep(BEYOND_ALL_TIMEOUTS);
     let page = format!("http://{}/", fleet.members[fleet.others(&[old])[0]].address);
-    let page = tokio::task::spawn_blocking(move || ureq::get(page).call().map(drop)).await;
-    page.expect("a task").expect("a follower serves the page when its leader does not");
+    let page = reqwest::get(page).await.and_then(reqwest::Response::error_for_status);
+    page.expect("a follower serves the page when its leader does not");
     let new = fleet.wait_for_leader(&fleet.others(&[old])).await;
     let client = fleet.client(new);
     let meanwhile = submit_as(&client, "meanwhile", &spec).await;

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use fleetune_tests::{Process, Sandbox, command_at_home, demo_asset, wait_for, wait_until};
 use serde_json::{Value, json};
-use ureq::tls::TlsConfig;
 
 use super::stand_in;
 use crate::PROGRAM;
@@ -80,7 +79,7 @@ fn the_demo_and_a_server_answer() {
             server.output().lines().find_map(|line| serde_json::from_str(line).ok())
         });
         let url = format!("http://{}/v1", ready["address"].as_str().unwrap());
-        let api = Api::new(url, "unused", TlsConfig::default());
+        let api = Api::new(url, "unused");
         let question = json!([{"role": "user", "content": "What is the capital of France?"}]);
         let model = &api.get("/models").1["data"][0]["id"];
         let request = json!({"model": model, "messages": question, "temperature": 0});

@@ -109,9 +109,9 @@ fn another_user_changes_nothing_and_reaches_no_private_file() {
         let listed = info["siblings"].as_array().unwrap().iter();
         let listed = Vec::from_iter(listed.map(|it| it["rfilename"].as_str().unwrap()));
         for name in own.keys() {
-            let mut reply = api.fetch(&format!("/models/tone/resolve/{number}/{name}"));
+            let reply = api.fetch(&format!("/models/tone/resolve/{number}/{name}"));
             assert_eq!(reply.status(), if listed.contains(&&**name) { 200 } else { 404 }, "{name}");
-            texts.push(String::from_utf8_lossy(&reply.body_mut().read_to_vec().unwrap()).into());
+            texts.push(String::from_utf8_lossy(&reply.bytes().unwrap()).into());
         }
         texts.push(info.to_string());
     }

@@ -9,7 +9,6 @@ use fleetune_proto::tls::Token;
 use fleetune_tests::{Process, command_at_home, reserved_address, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::hashes_in;
 use crate::PROGRAM;
@@ -214,12 +213,7 @@ impl User {
     /// Returns a client of one coordinator's HTTP routes.
     pub(super) fn http(&self, address: &str) -> Api {
         let bundle = fs::read(self.json("env")["SSL_CERT_FILE"].as_str().unwrap()).unwrap();
-        let roots = parse_pem(&bundle).filter_map(|item| match item.unwrap() {
-            PemItem::Certificate(root) => Some(root),
-            _ => None,
-        });
-        let tls = TlsConfig::builder().root_certs(RootCerts::from(roots)).build();
-        Api::new(format!("https://{address}"), self.token.as_ref().unwrap(), tls)
+        Api::trusting(format!("https://{address}"), self.token.as_ref().unwrap(), &bundle)
     }
 }
 

@@ -4,7 +4,6 @@ use std::fs;
 
 use fleetune_tests::demo_asset;
 use serde_json::{Value, json};
-use ureq::tls::TlsConfig;
 
 use crate::serving::{Api, read};
 use crate::sweeps::commands::Lab;
@@ -111,7 +110,7 @@ fn the_page_asks_with_the_options_of_an_evaluation() {
     let lab = &Lab::new();
     lab.recipe("sft", &json!({}));
     lab.run("submit sft.yaml --wait", 0, "");
-    let api = Api::new(format!("{}/api", lab.0.url()), "unused", TlsConfig::default());
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused");
     let ask = |options: Value, tokens: u32| {
         let body =
             json!({"jobs": [1], "question": "Why?", "options": options, "max_new_tokens": tokens});

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use fleetune_test_support::FamilyTemplate;
 use fleetune_tests::{Sandbox, fixture};
 use serde_json::{Map, Value, json};
-use ureq::tls::TlsConfig;
 
 use crate::PROGRAM;
 use crate::serving::{Api, read};
@@ -127,7 +126,7 @@ impl Lab {
 
     /// Sends a recipe for the files of job `from` to a route of the page.
     pub(super) fn post(&self, route: &str, from: u64, words: &str) -> Result<Value, String> {
-        let api = Api::new(format!("{}/api", self.0.url()), "unused", TlsConfig::default());
+        let api = Api::new(format!("{}/api", self.0.url()), "unused");
         let body = json!({"from": from, "recipe": recipe(words).to_string(), "as_written": true});
         let (status, reply) = read(api.send(route, &body));
         if status == 200 { Ok(reply) } else { Err(reply.to_string()) }
