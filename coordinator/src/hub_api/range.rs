@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use http_range_header::parse_range_header;
+
 /// Part of a file that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Part {
@@ -16,29 +18,14 @@ impl Part {
     /// Returns the part of a file of `size` bytes. A server may ignore the header, and does so for
     /// a malformed one, another unit, and several ranges.
     pub(super) fn of(header: &str, size: u64) -> Self {
-        match bounds(header, size) {
-            None => Self::Whole,
-            Some(range) if range.is_empty() => Self::Unsatisfiable,
-            Some(range) => Self::Bytes(range),
+        let Some(ranges) = parse_range_header(header).ok().filter(|it| it.len() == 1) else {
+            return Self::Whole;
+        };
+        match ranges.validate(size).as_deref() {
+            Ok([range]) => Self::Bytes(*range.start()..range.end() + 1),
+            _ => Self::Unsatisfiable,
         }
     }
-}
-
-fn bounds(header: &str, size: u64) -> Option<Range<u64>> {
-    match header.strip_prefix("bytes=")?.trim().split_once('-')? {
-        ("", length) => Some(size.saturating_sub(number(length)?)..size),
-        (first, "") => Some(number(first)?..size),
-        (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
-            (first <= last).then(|| first..last.saturating_add(1).min(size))
-        }
-    }
-}
-
-/// Parses digits. A number that overflows lies beyond every file.
-fn number(digits: &str) -> Option<u64> {
-    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| digits.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
