@@ -2,6 +2,8 @@
 
 use std::io::IsTerminal;
 
+use anstyle::AnsiColor;
+
 /// Colours and line width of an output stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Style {
@@ -22,14 +24,14 @@ pub(crate) enum Colour {
 }
 
 impl Colour {
-    fn code(self) -> &'static str {
+    fn style(self) -> anstyle::Style {
         match self {
-            Self::Good => "32",
-            Self::Bad => "31",
-            Self::Waiting => "33",
-            Self::Active => "36",
-            Self::Quiet => "2",
-            Self::Strong => "1",
+            Self::Good => AnsiColor::Green.on_default(),
+            Self::Bad => AnsiColor::Red.on_default(),
+            Self::Waiting => AnsiColor::Yellow.on_default(),
+            Self::Active => AnsiColor::Cyan.on_default(),
+            Self::Quiet => anstyle::Style::new().dimmed(),
+            Self::Strong => anstyle::Style::new().bold(),
         }
     }
 }
@@ -42,10 +44,10 @@ impl Style {
         if !stream.is_terminal() {
             return Self::PLAIN;
         }
-        let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
-            || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+        // anstream's choice would colour a dumb terminal if `CI` is set.
+        let colour = anstyle_query::term_supports_color() && !anstyle_query::no_color();
         let width = ratatui::crossterm::terminal::size().ok().map(|(columns, _)| columns.max(40));
-        Self { colour: !unwanted, width }
+        Self { colour, width }
     }
 
     /// Returns the most columns of a line; `usize::MAX` if the stream is not a terminal.
@@ -61,7 +63,8 @@ impl Style {
     /// Returns the text with the escape codes of a colour.
     pub(crate) fn paint(self, colour: Colour, text: &str) -> String {
         if self.colour && !text.is_empty() {
-            format!("\u{1b}[{}m{text}\u{1b}[0m", colour.code())
+            let style = colour.style();
+            format!("{style}{text}{style:#}")
         } else {
             text.to_owned()
         }
