@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_agent::private_tempdir;
+use xdg::BaseDirectories;
 
 use crate::Failure;
 
@@ -17,21 +18,23 @@ pub(crate) fn scratch_folder() -> Result<tempfile::TempDir, Failure> {
 
 /// Returns the default folder for a service's files, below `XDG_DATA_HOME` or `~/.local/share`.
 pub(crate) fn data_folder(part: &str) -> Result<PathBuf, Failure> {
-    let folder = xdg_folder("XDG_DATA_HOME", ".local/share");
+    let folder = xdg_folder("XDG_DATA_HOME", BaseDirectories::get_data_home);
     Ok(folder.map_err(|failure| failure.hint("give --data-dir"))?.join(part))
 }
 
 /// Returns the folder for this user's settings, below `XDG_CONFIG_HOME` or `~/.config`.
 pub(crate) fn config_folder() -> Result<PathBuf, Failure> {
-    xdg_folder("XDG_CONFIG_HOME", ".config")
+    xdg_folder("XDG_CONFIG_HOME", BaseDirectories::get_config_home)
 }
 
-/// Returns `fleetune` in the folder that `variable` names, or else in `below_home`.
-pub(crate) fn xdg_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
-    let path_in = |key| std::env::var_os(key).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let base = path_in(variable).or_else(|| Some(path_in("HOME")?.join(below_home)));
-    let missing = || Failure::new("io", format!("neither {variable} nor HOME is set"));
-    Ok(base.ok_or_else(missing)?.join("fleetune"))
+/// Returns `fleetune` in a `base` folder. The error names the `variable` of that folder.
+pub(crate) fn xdg_folder(
+    variable: &str,
+    base: fn(&BaseDirectories) -> Option<PathBuf>,
+) -> Result<PathBuf, Failure> {
+    let missing =
+        || Failure::new("io", format!("{variable} is no absolute path, and HOME is not set"));
+    Ok(base(&BaseDirectories::new()).ok_or_else(missing)?.join("fleetune"))
 }
 
 /// Returns the size of all files in a folder. Files that disappear meanwhile do not count.

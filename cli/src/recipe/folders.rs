@@ -8,6 +8,7 @@ use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::JobRef;
 use fleetune_shared::registry::ModelRef;
+use xdg::BaseDirectories;
 
 use crate::Failure;
 use crate::fleet::xdg_folder;
@@ -24,7 +25,8 @@ pub(crate) fn keep_caches_in(folder: PathBuf) {
 pub(crate) fn cache_root() -> Result<PathBuf, Failure> {
     match OWN_CACHE.get() {
         Some(own) => Ok(own.join("fleetune")),
-        None => xdg_folder("XDG_CACHE_HOME", ".cache").map_err(|it| it.hint("set XDG_CACHE_HOME")),
+        None => xdg_folder("XDG_CACHE_HOME", BaseDirectories::get_cache_home)
+            .map_err(|it| it.hint("set XDG_CACHE_HOME")),
     }
 }
 
@@ -59,9 +61,8 @@ pub(super) fn create_whole(
 
 /// Returns the path of a name that is relative to `base`, absolute, or begins with `~/`.
 pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
-    let home = std::env::var_os("HOME").filter(|value| !value.is_empty());
-    match name.strip_prefix("~/").zip(home) {
-        Some((rest, home)) => Path::new(&home).join(rest),
+    match name.strip_prefix("~/").zip(std::env::home_dir()) {
+        Some((rest, home)) => home.join(rest),
         None => base.join(name),
     }
 }

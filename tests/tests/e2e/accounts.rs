@@ -209,7 +209,8 @@ fn a_command_sends_nothing_to_a_port_that_another_account_has_taken() {
 #[test]
 #[ignore = "needs root"]
 fn without_a_cache_no_rows_go_to_a_temporary_folder_of_another_account() {
-    let home = Home::new();
+    // This account has no entry in the user database, which would name a home folder.
+    let home = Home::of(OWNER);
     let slices = home.folder.path().join("fleetune-slices");
     let check = || {
         let mut check = home.command("data check recipe.yaml --set dataset_split=train[:8]");
@@ -218,6 +219,7 @@ fn without_a_cache_no_rows_go_to_a_temporary_folder_of_another_account() {
     assert!(check().status.success());
     assert_eq!(fs::metadata(&slices).unwrap().permissions().mode() & 0o777, 0o700);
     chown(&slices, Some(OTHER_ACCOUNT), None).unwrap();
+    fs::set_permissions(&slices, fs::Permissions::from_mode(0o777)).unwrap();
     let refusal = String::from_utf8(check().stderr).unwrap();
     assert!(refusal.contains("another account") && refusal.contains("TMPDIR"), "{refusal}");
 }

@@ -143,7 +143,8 @@ const TABLE: &[Row] = &[
     Heading("Hub downloads and proxies"),
     Variables(
         &["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY", "NO_PROXY"],
-        "Proxies for the hub, by scheme. SOCKS proxies work too.",
+        "Proxies for the hub, for HTTP rewards and for notifications, by the scheme of the URL. \
+         SOCKS proxies work too.",
     ),
     Variables(
         &["SSL_CERT_FILE", "SSL_CERT_DIR"],
@@ -188,7 +189,9 @@ const TABLE: &[Row] = &[
     ),
     Variables(
         &["HOME"],
-        "The folder that `~` stands for, in these defaults and in the paths of a recipe.",
+        "The folder that `~` stands for, in these defaults and in the paths of a recipe. The \
+         default is the home folder of your account. The three variables above count only as \
+         absolute paths.",
     ),
     Variables(
         &["TMPDIR"],
