@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_hub::model::download_model;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
 use fleetune_model::encoder::Encoder;
@@ -20,6 +21,11 @@ use crate::output::{Output, Progress, sanitize_line};
 
 /// Longest pause between two questions about a download of the coordinator.
 const POLL_MAX: Duration = Duration::from_millis(500);
+/// Pauses between those questions, which double.
+const POLLS: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(20))
+    .with_max_delay(POLL_MAX)
+    .without_max_times();
 
 /// A model on this machine, and its weights if they are elsewhere.
 #[derive(Clone, Debug, Default)]
@@ -174,15 +180,14 @@ pub(super) async fn deliver(
     output: &Output,
 ) -> Result<Delivered, Failure> {
     let title = sanitize_line(&format!("the coordinator downloads {}", file.name));
-    let (mut progress, mut pause) = (None, Duration::from_millis(20));
+    let (mut progress, mut pauses) = (None, POLLS.build());
     let state = loop {
         match client.fetch_from_hub(request(file)).await {
             Ok(HubFileState::Coming { bytes_done }) => {
                 progress
                     .get_or_insert_with(|| Progress::bytes(output, &title))
                     .at(bytes_done, file.bytes, "");
-                tokio::time::sleep(pause).await;
-                pause = POLL_MAX.min(pause * 2);
+                tokio::time::sleep(pauses.next().unwrap_or(POLL_MAX)).await;
             }
             state => break state,
         }

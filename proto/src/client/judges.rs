@@ -2,6 +2,7 @@
 
 use fleetune_shared::JobId;
 use fleetune_shared::pinned_model::pinned_model;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tonic::codegen::http::Method;
 
@@ -19,8 +20,7 @@ pub async fn pinned_name_of_model(
     client: &Client,
     name: &str,
 ) -> Result<(String, Option<JobId>), ClientError> {
-    let escaped = Vec::from_iter(name.bytes().map(|byte| format!("%{byte:02X}"))).concat();
-    let path = format!("/v1/models/{escaped}");
+    let path = format!("/v1/models/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
     let (head, body) = client.send_http(Method::GET, &path, String::new()).await?.into_parts();
     if !head.status.is_success() {
         return Err(client.read_error(head.status, body).await?);
