@@ -51,7 +51,8 @@ pub(super) struct Choice {
 /// damaged one, which the reader of its rows then refuses.
 pub(super) fn choose(path: &Path, named: Option<&'static Encoding>) -> Result<Choice> {
     let named = named.unwrap_or(UTF_8);
-    let applies = named != UTF_8 && named.is_ascii_compatible() && !survey(path)?.is_utf8(named);
+    let applies =
+        named != UTF_8 && named.is_ascii_compatible() && !survey(path, |_| ())?.is_utf8(named);
     let encoding = if applies { named } else { UTF_8 };
     let note = (encoding != named).then(|| format!("is read as UTF-8, not as {}", named.name()));
     Ok(Choice { encoding, note })

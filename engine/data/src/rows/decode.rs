@@ -6,6 +6,7 @@ use std::io::{self, BufRead, Cursor, Read};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use super::HEAD_BYTES;
+use super::charset::ADVICE;
 
 /// The byte-order mark in UTF-8.
 pub(super) const MARK: &[u8] = "\u{FEFF}".as_bytes();
@@ -17,15 +18,13 @@ pub(super) fn utf8(
     named: Option<&'static Encoding>,
     choose: impl FnOnce() -> io::Result<&'static Encoding>,
 ) -> io::Result<impl Read> {
-    let shown = match reader.fill_buf()? {
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, 1..=0x7F, 0, ..] => Some(UTF_16LE),
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, 0, 1..=0x7F, ..] => Some(UTF_16BE),
-        head if head.starts_with(MARK) => {
-            reader.consume(MARK.len());
-            Some(UTF_8)
-        }
-        head => named.filter(|named| !named.is_ascii_compatible() && head.contains(&0)),
-    };
+    let head = reader.fill_buf()?;
+    let marked = Encoding::for_bom(head).map(|(encoding, _)| encoding);
+    let shown = marked.or_else(|| unmarked_utf16(head, named));
+    // The decoder of UTF-16 removes its own mark.
+    if marked == Some(UTF_8) {
+        reader.consume(MARK.len());
+    }
     Ok(Decoded {
         inner: reader,
         choose: shown.is_none().then_some(choose),
@@ -33,6 +32,15 @@ pub(super) fn utf8(
         decoded: Cursor::default(),
         bytes_read: 0,
     })
+}
+
+/// Returns the byte order of UTF-16 without a mark, whose zero bytes occur in no other text.
+fn unmarked_utf16(head: &[u8], named: Option<&'static Encoding>) -> Option<&'static Encoding> {
+    match head {
+        [1..=0x7F, 0, 1..=0x7F, 0, ..] => Some(UTF_16LE),
+        [0, 1..=0x7F, 0, 1..=0x7F, ..] => Some(UTF_16BE),
+        _ => named.filter(|named| !named.is_ascii_compatible() && head.contains(&0)),
+    }
 }
 
 fn decoder_of(encoding: &'static Encoding) -> Option<Decoder> {
@@ -54,7 +62,7 @@ impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, byte) = (self.encoding.name(), self.byte);
         if self.encoding.is_ascii_compatible() {
-            write!(f, "no character of {name} near byte {byte}; is that the file's encoding?")
+            write!(f, "no character of {name} near byte {byte}; {ADVICE}")
         } else {
             write!(f, "half a character of UTF-16 near byte {byte}; is the file complete?")
         }
@@ -63,7 +71,7 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// A reader that fails at a damaged character instead of replacing it.
+/// A reader that fails at a damaged character, which the reader of `encoding_rs_io` would replace.
 struct Decoded<R, C> {
     inner: R,
     /// `None` once the encoding is known.
