@@ -96,6 +96,7 @@ impl Sessions {
         }
         let liveness = Arc::make_mut(&mut open.liveness);
         liveness.connected.insert(agent.clone());
+        liveness.opened_ms.insert(agent.clone(), clock.now_ms());
         liveness.last_contact_ms.insert(agent.clone(), clock.now_ms());
         (Session { agent: agent.clone(), number, sender, ended }, receiver)
     }
@@ -278,7 +279,9 @@ impl Open {
         if let Some(line) = self.sessions.remove(agent) {
             line.ended.cancel();
         }
-        Arc::make_mut(&mut self.liveness).connected.remove(agent);
+        let liveness = Arc::make_mut(&mut self.liveness);
+        liveness.connected.remove(agent);
+        liveness.opened_ms.remove(agent);
     }
 }
 
@@ -291,6 +294,17 @@ mod tests {
     fn site(agent: &AgentName, machine: Option<String>) -> AgentSite {
         let (agent, host_link) = (agent.clone(), HostLink::default());
         AgentSite { agent, machine, hours: None, host_link, host_bytes_used: None }
+    }
+
+    #[test]
+    fn liveness_has_the_start_of_a_session_while_it_is_open() {
+        let (sessions, agent) = (Sessions::default(), "desk".parse::<AgentName>().unwrap());
+        let clock = Clock::start();
+        let before_ms = clock.now_ms();
+        let (session, _messages) = sessions.open(&agent, None, None, &clock);
+        assert!((before_ms..=clock.now_ms()).contains(&sessions.liveness().opened_ms[&agent]));
+        sessions.close(&session);
+        assert!(sessions.liveness().opened_ms.is_empty());
     }
 
     #[test]

@@ -14,6 +14,8 @@ pub struct Liveness {
     pub leader_since_ms: u64,
     /// Agents with an open session.
     pub connected: BTreeSet<AgentName>,
+    /// Time at which each open session began. The log has the agent's join only later.
+    pub opened_ms: BTreeMap<AgentName, u64>,
     /// Time of the last contact with each agent under this leader.
     pub last_contact_ms: BTreeMap<AgentName, u64>,
 }
@@ -48,7 +50,7 @@ impl Liveness {
 
     /// Shifts all times by `step_ms`, after the clock was set.
     pub fn move_times(&mut self, step_ms: i64) {
-        let contacts = self.last_contact_ms.values_mut();
+        let contacts = self.last_contact_ms.values_mut().chain(self.opened_ms.values_mut());
         for ms in contacts.chain([&mut self.leader_since_ms]) {
             *ms = ms.saturating_add_signed(step_ms);
         }

@@ -16,7 +16,8 @@ pub(super) fn releases(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<C
         let lease = job.lease()?;
         let agent = state.agent(&lease.agent).filter(|agent| agent.has_other_protocol())?;
         // An agent that has not joined this leader may have begun the job during the outage.
-        let waited_ms = now_ms.saturating_sub(lease.since_ms.max(agent.joined_ms));
+        let opened_ms = liveness.opened_ms.get(&agent.name).copied().unwrap_or(0);
+        let waited_ms = now_ms.saturating_sub(lease.since_ms.max(agent.joined_ms).max(opened_ms));
         if !liveness.is_connected(&agent.name) || waited_ms < BACKLOG_MS {
             return None;
         }

@@ -3,7 +3,7 @@
 use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{Attempt, JobId};
 
-use crate::scenario::{Fleet, is_queued, needs, phase};
+use crate::scenario::{Fleet, is_queued, name, needs, phase};
 
 const OWN: &str = env!("CARGO_PKG_VERSION");
 
@@ -59,6 +59,12 @@ fn an_outdated_agent_keeps_a_job_that_it_began_while_the_coordinator_was_away() 
     join(&mut fleet, ("0.8.0", None), &[(job, Attempt(1))]);
     fleet.wait(60_000);
     fleet.disconnect("one");
+    fleet.settle();
+    assert_eq!(phase(fleet.job(job)), "assigned");
+
+    // The session opens before the log has the join.
+    fleet.liveness.connected.insert(name("one"));
+    fleet.liveness.opened_ms.insert(name("one"), fleet.now_ms);
     fleet.settle();
     assert_eq!(phase(fleet.job(job)), "assigned");
 

@@ -279,7 +279,12 @@ impl Users {
             _ => {
                 let (connected, last_contact_ms) =
                     ([agent.clone()].into(), [(agent, now_ms)].into());
-                let liveness = Liveness { leader_since_ms: now_ms, connected, last_contact_ms };
+                let liveness = Liveness {
+                    leader_since_ms: now_ms,
+                    connected,
+                    last_contact_ms,
+                    ..Liveness::default()
+                };
                 plan(state, &liveness, Policy { lease_ms: 10_000 }, now_ms)
             }
         };
