@@ -81,14 +81,13 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         let lacks = lacks(state, sweep, &search, is_all_tested);
-        Some(Self {
-            sweep,
-            spec: extended.unwrap_or(spec),
-            own_inputs,
-            trials_added,
-            is_wider,
-            lacks,
-        })
+        let mut spec = extended.unwrap_or(spec);
+        // The files of extensions were accepted under the sweep's defaults, such as a guessed encoding.
+        // This follows the comparison, which must see a default that changes the trials.
+        if spec.inputs.len() > own_inputs {
+            spec.recipe.keep_defaults_of(&sweep.spec.recipe);
+        }
+        Some(Self { sweep, spec, own_inputs, trials_added, is_wider, lacks })
     }
 
     /// Returns whether the stage can pass on its results as they are. It may have lost trials.

@@ -188,6 +188,29 @@ fn a_sweep_goes_on_if_no_trial_needs_the_base_that_is_gone() {
 }
 
 #[test]
+fn a_sweep_with_the_files_of_an_extension_keeps_its_guess_of_the_encoding() {
+    for is_extended in [false, true] {
+        let file = Study { has_own_bases: true, tests_all: false, ..Study::new("grid", 2) };
+        let mut lab = Lab::new(file.clone(), 0);
+        lab.submit_changed(|pipeline| {
+            let StageWork::Sweep { spec } = &mut pipeline.stages[1].work else { unreachable!() };
+            spec.recipe.defaults_edition = Some(1);
+        });
+        lab.finish();
+        let winner = trial_jobs(&lab)[1];
+        if is_extended {
+            lab.extend().unwrap();
+            lab.work_until(|lab| lab.sweep().unwrap().phase.is_final());
+        }
+        let jobs = [winner].into();
+        lab.remove_files(&JobSelection { jobs, ..JobSelection::default() }).unwrap();
+        lab.study = file;
+        let guesses = |job: &Job| job.spec.to_spec().recipe().unwrap().keys().guesses_encoding();
+        assert_eq!(Vec::from_iter(submit_again(&mut lab).iter().map(guesses)), [is_extended]);
+    }
+}
+
+#[test]
 fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
     let mut lab = begun(Study::new("grid", 2));
     let warns = |lab: &Lab, size: usize| {

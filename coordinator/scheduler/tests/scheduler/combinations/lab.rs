@@ -13,7 +13,8 @@ use fleetune_scheduler::{pipeline, sweep};
 use fleetune_shared::SweepView;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::{
-    Artifact, ArtifactKind, FileName, JobId, PipelinePhase, PipelineView, RequestId, TrainSummary,
+    Artifact, ArtifactKind, FileName, JobId, PipelinePhase, PipelineSpec, PipelineView, RequestId,
+    TrainSummary,
 };
 
 use super::models::Models;
@@ -131,7 +132,13 @@ impl Lab {
 
     /// Submits the study's file.
     pub(super) fn submit(&mut self) {
-        let ((spec, tests), request) = (self.study.pipeline(), self.request());
+        self.submit_changed(|_| {});
+    }
+
+    /// Submits the study's file after a change of its pipeline.
+    pub(super) fn submit_changed(&mut self, change: impl FnOnce(&mut PipelineSpec)) {
+        let ((mut spec, tests), request) = (self.study.pipeline(), self.request());
+        change(&mut spec);
         let spec = Box::new(pipeline_with_tests(self.state(), spec, &tests).unwrap().spec);
         let command =
             Command::StartPipeline { request: request.clone(), spec, now_ms: self.now_ms() };
