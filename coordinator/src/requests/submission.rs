@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
+use fleetune_proto::routes::checks;
 use fleetune_scheduler::explain::awaited_permission;
 use fleetune_scheduler::state::pipeline_control::PipelineChange;
 use fleetune_scheduler::state::{Command, Reply, Submitted};
@@ -145,7 +146,8 @@ pub(super) async fn admitted_sweep(
     caller: &Caller,
     spec: SweepSpec,
 ) -> Result<(SweepSpec, Vec<String>), Error> {
-    let submission = AnnotatedSubmission::from(Submission::Sweep(Box::new(spec))).into();
+    let submission = checks::submission(Submission::Sweep(Box::new(spec)))?;
+    let submission = AnnotatedSubmission::from(submission).into();
     let Checked { valid, mut warnings, of_trainer, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let Command::StartSweep { spec, .. } = valid.command else { return Err(unexpected()) };

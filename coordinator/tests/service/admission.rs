@@ -1,10 +1,12 @@
 //! Every kind of submission passes the same checks, and its dry run has the same verdict.
 
+use fleetune_proto::client::sweep_control::adjust_sweep;
 use fleetune_proto::client::{Outcome, Remarks};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::check::warnings;
 use fleetune_shared::InputRole::{Adapter, Data, Model};
 use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, InputRole, InputSlot, JobId, JobSpec,
     Limits, LimitsChange, MergeSpec, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
@@ -158,6 +160,26 @@ async fn a_swept_key_that_chooses_files_needs_inputs_for_each_value() {
     assert_eq!(error_of(&client, Submission::Sweep(spec.clone())).await, None);
     let merged = after(&plain, Some(Model), StageWork::Sweep { spec });
     assert_refused(&client, merged, "an earlier stage provides them").await;
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn added_values_pass_the_checks_of_a_new_sweep() {
+    let (rig, client, plain) = fleet().await;
+    let _agent = FakeAgent::offering(&rig, offer(GIB)).await;
+    let first = sweep(&plain, "sweep: {parameters: {r: [4, 8]}}");
+    client.start_sweep(&RequestId("first".into()), first).await.unwrap();
+    let add = async |spec: &SweepSpec| {
+        let spec = Box::new(spec.clone());
+        adjust_sweep(&client, "sweep", SweepAdjustment::AddValues { spec }).await
+    };
+    let wider = sweep(&plain, "sweep: {parameters: {r: [4, 8, 16]}}");
+    let mut damaged = wider.clone();
+    damaged.inputs[0].model.num_attention_heads = 0;
+    let refusal = add(&damaged).await.unwrap_err().message;
+    assert!(refusal.contains("has num_attention_heads 0"), "{refusal}");
+    assert_eq!(error_of(&client, Submission::Sweep(Box::new(damaged))).await, Some(refusal));
+    assert_eq!(add(&wider).await.unwrap().repeated, 1);
     rig.stop().await;
 }
 
