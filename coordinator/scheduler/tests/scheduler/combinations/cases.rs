@@ -10,8 +10,8 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
-    Artifact, ArtifactKind, FailureKind, JobId, JobSelection, StagePhase, StageWork, SweepChange,
-    TrainSummary, Work,
+    Artifact, ArtifactFile, ArtifactKind, ByteSize, FailureKind, Input, InputRole, JobId,
+    JobSelection, PipelineSpec, StagePhase, StageWork, SweepChange, TrainSummary, Work,
 };
 
 use super::lab::{AGENTS, Lab};
@@ -243,6 +243,26 @@ fn the_edition_of_the_defaults_does_not_hide_a_file_that_runs_already() {
         }
     }
     assert!(duplicate_warning(lab.state(), &spec).is_some());
+}
+
+#[test]
+fn the_settings_files_of_a_stored_evaluation_do_not_hide_a_file_that_runs_already() {
+    let add = |pipeline: &mut PipelineSpec, name: &str, content: &str| {
+        let StageWork::Job { spec } = &mut pipeline.stages[2].work else { unreachable!() };
+        let file = ArtifactFile { bytes: ByteSize(content.len() as u64), ..file(name, content) };
+        spec.inputs.push(Input { role: InputRole::Data, file });
+    };
+    let mut lab = Lab::new(Study::new("grid", 2), 0);
+    lab.submit_changed(|pipeline| {
+        add(pipeline, "eval_scorers.json", "[]");
+        add(pipeline, "eval_options_0.8.json", "same");
+    });
+    for (options, warns) in [("same", true), ("other", false)] {
+        let (mut spec, tests) = lab.study.pipeline();
+        add(&mut spec, "eval_options.json", options);
+        let spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
+        assert_eq!(duplicate_warning(lab.state(), &spec).is_some(), warns, "{options}");
+    }
 }
 
 #[test]
