@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_rewards::externals::judge::ServedModels;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ByteSize, Device, TrainOrder, TrainerEvent};
@@ -53,6 +54,7 @@ pub async fn train_with_models(
     let tools = order.recipe.tools().cloned().map(Box::new);
     let order = Order {
         agent_pid: std::process::id(),
+        protocol: Some(PROTOCOL),
         // The limit of a GPU says nothing about the host memory that the run locks.
         memory_bytes_limit: order
             .memory_bytes_limit

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use fleetune_compute::EngineError;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, Notice, TrainerEvent};
 use fleetune_train::preflight::Preflight;
 use fleetune_train::result_cache::KnownHashes;
@@ -47,6 +48,7 @@ pub async fn preflight_confined(
     let (out, path) = (root.join("out"), root.join("order.json"));
     let order = Order {
         agent_pid: std::process::id(),
+        protocol: Some(PROTOCOL),
         memory_bytes_limit: MEMORY_BYTES,
         folders: Some(vec![out.clone()]),
         inputs: Some(root.to_owned()),

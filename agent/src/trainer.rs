@@ -29,6 +29,7 @@ use fleetune_serve::SchemaGrammars;
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::recipe::settings::scorer::ScorerRole;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
@@ -69,6 +70,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         stop: Arc::clone(&stop),
         replies,
         ended: false,
+        parent_protocol: None,
         epoch: 0.0,
         reward_metrics: BTreeMap::new(),
         grammars: SchemaGrammars::default(),
@@ -77,6 +79,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         Ok(order) => order,
         Err(message) => return observer.fail(FailureKind::Machine, message),
     };
+    observer.parent_protocol = order.protocol;
     match set_limits(order.agent_pid, order.memory_bytes_limit) {
         Ok(DataLimit::Enforced) => {}
         Ok(DataLimit::Refused) => {
@@ -261,6 +264,7 @@ struct StdoutObserver {
     replies: mpsc::Receiver<ScoresReply>,
     /// `true` after the final event was written.
     ended: bool,
+    parent_protocol: Option<u32>,
     epoch: f64,
     reward_metrics: BTreeMap<String, f64>,
     grammars: SchemaGrammars,
@@ -292,6 +296,12 @@ impl StdoutObserver {
         request: &RewardRequest,
         role: ScorerRole,
     ) -> fleetune_compute::Result<Option<Vec<Scores>>> {
+        // Such a parent would score without the parts of the request that it does not know.
+        if self.parent_protocol != Some(PROTOCOL) {
+            return Err(EngineError::machine(
+                "the agent's program was replaced by another version; restart the agent",
+            ));
+        }
         let is_for_scorers = role == ScorerRole::Metric;
         let json =
             serde_json::to_vec(&ScoresRequest { request, epoch: self.epoch, is_for_scorers })

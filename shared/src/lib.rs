@@ -121,9 +121,7 @@ pub use pipeline_view::PipelineView;
 pub use ratio::Ratio;
 pub use result_scores::ResultScores;
 pub use reward_model::RewardModelName;
-pub use reward_permissions::{
-    AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,
-};
+pub use reward_permissions::{AllowedCommand, AllowedHost, PermissionError, RewardPermissions};
 pub use samples::Samples;
 pub use saved::{SavedCheckpoint, SavedKind, SavedPath, SavedPathError};
 pub use selection::{JobSelection, Removal, job_ranges};

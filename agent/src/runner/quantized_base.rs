@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::Path;
 
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::recipe::{FourBit, Quantization};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Device, InputRole, JobSpec, TrainerEvent, Work,
@@ -87,6 +88,7 @@ impl<'a> QuantizedBase<'a> {
         let (model, how) = (folder.join("model"), self.how);
         let order = Order {
             agent_pid: std::process::id(),
+            protocol: Some(PROTOCOL),
             memory_bytes_limit: ByteSize(u64::MAX),
             folders: Some(vec![out.clone()]),
             inputs: Some(folder.to_owned()),

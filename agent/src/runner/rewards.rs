@@ -15,7 +15,6 @@ use std::time::Instant;
 use std::{io, thread};
 
 use fleetune_rewards::externals::judge::ServedModels;
-use fleetune_rewards::externals::{job_externals, own_externals, with_models, with_shown_log};
 use fleetune_rewards::sandbox::parts::Parts;
 use fleetune_rewards::tools::runner::{PythonTools, job_tools, stoppable_own_tools};
 use fleetune_rewards::{Externals, PythonSandbox};
@@ -79,14 +78,14 @@ impl RewardSetup {
         let prepare = |role: ScorerRole| {
             let list = Vec::from_iter(all.iter().filter(|it| it.role == role).cloned());
             match self {
-                Self::Own { folder, .. } => own_externals(&list, folder),
+                Self::Own { folder, .. } => Externals::new(&list, folder),
                 Self::Job { job, folder, sandbox, scratch, .. } => {
                     let path_of = |name: &str| job.reward_file(name);
                     let parts_of = |name: &str| parts_of(job, name);
-                    job_externals(&list, folder, &path_of, &parts_of, sandbox.as_ref(), scratch)
+                    Externals::of_job(&list, folder, &path_of, &parts_of, sandbox.as_ref(), scratch)
                 }
             }
-            .map(|externals| with_models(externals, models))
+            .map(|externals| externals.with_models(models))
             .map_err(|error| error.to_string())
         };
         Ok([prepare(ScorerRole::Reward)?, prepare(ScorerRole::Metric)?])
@@ -206,7 +205,7 @@ impl RewardRelay {
             let logging = |externals: Externals| {
                 let log = Arc::clone(&log);
                 let externals = externals.logging(move |line| log(line));
-                if is_log_shown { with_shown_log(externals) } else { externals }
+                if is_log_shown { externals.with_shown_log() } else { externals }
             };
             let mut externals = setup.externals().map(|both| both.map(logging));
             let stop = || own.stop.load(Ordering::Relaxed);

@@ -13,7 +13,6 @@
 pub mod builtins;
 pub mod documented_limits;
 pub mod externals;
-pub mod input;
 mod parts;
 mod purpose;
 pub mod sandbox;

@@ -2,13 +2,12 @@
 //! `fleetune_analysis` computes the scores.
 
 use fleetune_analysis::scores::{BleuTokenizer, Rouge, RowScore, TextMetric};
-use fleetune_spec::BasicError;
 use fleetune_spec::labels::{Label, LabelSet};
 use fleetune_spec::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
+use fleetune_spec::{BasicError, RewardRequest};
 use serde_json::{Map, Value};
 
 use crate::builtins::columns::{self, named_cell};
-use crate::input::ScorerInput;
 use crate::score::failure;
 
 /// Most bytes of a text in ROUGE-L and ROUGE-Lsum, whose time grows with the product of two lengths.
@@ -101,12 +100,10 @@ impl References {
 pub fn text_scores(
     title: &str,
     score: &TextScore,
-    input: &ScorerInput<'_>,
+    input: &RewardRequest,
 ) -> Result<Vec<Option<RowScore>>, BasicError> {
     let mut scores = Vec::new();
-    for (answer, references) in
-        input.request.answers.iter().zip(references_of(title, score, input)?)
-    {
+    for (answer, references) in input.answers.iter().zip(references_of(title, score, input)?) {
         let scored = references.map(|it| it.score(score.measure, answer.reply()));
         scores.push(scored.transpose().map_err(|cause| failure(title, cause))?);
     }
@@ -120,9 +117,9 @@ pub fn text_scores(
 pub fn references_of(
     title: &str,
     score: &TextScore,
-    input: &ScorerInput<'_>,
+    input: &RewardRequest,
 ) -> Result<Vec<Option<References>>, BasicError> {
-    let answers = &input.request.answers;
+    let answers = &input.answers;
     let failed = |cause: String| failure(title, cause);
     if let Some(column) = &score.column {
         columns::require(answers, column).map_err(failed)?;

@@ -9,13 +9,12 @@ use fleetune_compute::memory::host::HostBytes;
 use fleetune_data::encoder_tokenizer::EncoderText;
 use fleetune_model::encoder::{Encoder, EncoderOutput};
 use fleetune_rewards::externals::judge_prompt::text_of;
-use fleetune_rewards::input::ScorerInput;
 use fleetune_rewards::text_scores::{References, references_of};
 use fleetune_shared::recipe::settings::encoder_score::{
     ClassifiedText, EncoderMeasure, EncoderScore,
 };
 use fleetune_shared::recipe::settings::scorer::Scorer;
-use fleetune_shared::{Notice, RewardInput, Scores};
+use fleetune_shared::{Notice, RewardInput, RewardRequest, Scores};
 use serde_json::Value;
 
 use crate::encoder_folders::EncoderFolders;
@@ -76,10 +75,10 @@ impl EncoderScorer {
     /// Scores each answer, with the references of its own row.
     pub(crate) fn scores(
         &self,
-        input: &ScorerInput<'_>,
+        input: &RewardRequest,
         observer: &mut dyn Observer,
     ) -> Result<Scores, Halt> {
-        let answers = &input.request.answers;
+        let answers = &input.answers;
         match &self.score.measure {
             EncoderMeasure::Label { label, text: form } => {
                 let encoder = &self.load()?.encoder;

@@ -1,6 +1,5 @@
 //! Scores of answers by the rewards or the scorers of a recipe, for rollouts and for the evaluator.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
@@ -8,8 +7,6 @@ use fleetune_data::batch::TokenRow;
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::builtins::builtins_of;
-use fleetune_rewards::input::ScorerInput;
 use fleetune_rewards::text_scores::text_scores;
 use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::recipe::TruncationMode;
@@ -47,7 +44,7 @@ impl Panel {
     pub(crate) fn new(scorers: &[Scorer], folders: &EncoderFolders) -> Result<Self> {
         Ok(Self {
             scorers: scorers.to_vec(),
-            builtins: builtins_of(scorers)?,
+            builtins: Builtins::new(scorers)?,
             encoders: EncoderScorer::all(scorers, folders)?,
             given: Mutex::default(),
         })
@@ -67,13 +64,13 @@ impl Panel {
     /// references.
     pub(crate) fn by_scorer(
         &self,
-        input: &ScorerInput<'_>,
+        input: &RewardRequest,
         observer: &mut dyn Observer,
         mut of_caller: impl FnMut(&Scorer, &dyn Observer) -> Result<Scores, Halt>,
     ) -> Result<Vec<Scores>, Halt> {
         let mut external = Vec::new().into_iter();
         if let Some(first) = self.scorers.iter().find(|scorer| scorer.is_relayed()) {
-            self.warn_once(ScoredImages::of(&input.request).warnings(&self.scorers), observer);
+            self.warn_once(ScoredImages::of(input).warnings(&self.scorers), observer);
             let request = relayed(input, self.scorers.iter());
             let request = request.map_err(|error| Halt::Reward(error.into()))?;
             let found = match first.role {
@@ -96,11 +93,11 @@ impl Panel {
                 }
                 ScorerKind::Encoder(_) => self.encoders[&scorer.name].scores(input, observer)?,
                 ScorerKind::Environment => {
-                    input.request.answers.iter().map(|it| episode_of_input(it)?.reward).collect()
+                    input.answers.iter().map(|it| episode_of_input(it)?.reward).collect()
                 }
                 ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(scorer, observer)?,
             };
-            scores.push(checked(&scorer.title(), found, input.request.answers.len())?);
+            scores.push(checked(&scorer.title(), found, input.answers.len())?);
         }
         Ok(scores)
     }
@@ -119,7 +116,7 @@ impl Panel {
     /// the models.
     pub(crate) fn score(
         &self,
-        input: &ScorerInput<'_>,
+        input: &RewardRequest,
         observer: &mut dyn Observer,
         mut of_model: impl FnMut(usize, &dyn Observer) -> Result<Vec<f64>, Halt>,
     ) -> Result<Vec<Rewarded>, Halt> {
@@ -129,7 +126,7 @@ impl Panel {
             Ok(of_model(models - 1, observer)?.into_iter().map(Some).collect())
         })?;
         let totals = weighted_sums(&self.scorers, &scores);
-        let totals = checked("reward `sum`", totals, input.request.answers.len())?;
+        let totals = checked("reward `sum`", totals, input.answers.len())?;
         let rewarded = |(at, total): (usize, _)| Rewarded {
             scores: scores.iter().map(|it| it[at]).collect(),
             total,
@@ -140,18 +137,19 @@ impl Panel {
 
 /// Returns the request for the externals among `scorers`. It has the expected replies only for a
 /// judge, and the files of the images only for a function, a program or a server.
-pub(crate) fn relayed<'a, 'b>(
-    input: &'a ScorerInput<'_>,
-    scorers: impl Iterator<Item = &'b Scorer>,
-) -> Result<Cow<'a, RewardRequest>, BasicError> {
+pub(crate) fn relayed<'a>(
+    request: &RewardRequest,
+    scorers: impl Iterator<Item = &'a Scorer>,
+) -> Result<RewardRequest, BasicError> {
     let scorers = Vec::from_iter(scorers);
-    let has_judge = scorers.iter().any(|scorer| scorer.judge().is_some());
-    let expected: &[Value] = if has_judge { input.expected.as_ref() } else { &[] };
-    let mut sent = ScorerInput::new(&input.request, expected);
-    if scorers.iter().any(|scorer| scorer.external().is_some()) {
-        sent.images = ScoredImages::of(&input.request).files()?;
+    let mut sent = request.clone();
+    if !scorers.iter().any(|scorer| scorer.judge().is_some()) {
+        sent.expected.clear();
     }
-    Ok(sent.into_released())
+    if scorers.iter().any(|scorer| scorer.external().is_some()) {
+        sent.images = ScoredImages::of(request).files()?;
+    }
+    Ok(sent)
 }
 
 /// Returns whether a scorer reads only an answer and its row.
@@ -163,10 +161,10 @@ pub(crate) fn is_pure(scorer: &Scorer) -> bool {
 pub(crate) fn pure_scores(
     builtins: &Builtins,
     (index, scorer): (usize, &Scorer),
-    input: &ScorerInput<'_>,
+    input: &RewardRequest,
 ) -> Result<Scores> {
     let Some(score) = scorer.text_score() else {
-        return Ok(builtins.score(index, &input.request)?);
+        return Ok(builtins.score(index, input)?);
     };
     let scores = text_scores(&scorer.title(), score, input)?;
     Ok(scores.into_iter().map(|it| Some(it?.value)).collect())
@@ -231,13 +229,11 @@ mod tests {
     fn expected_replies_are_relayed_only_to_a_judge() {
         let entries = vec![json!({"command": ["score"]}), json!({"judge": "job:7", "rubric": "a"})];
         let list = ScorerList::read(entries).unwrap();
-        let request =
-            RewardRequest { step: 0, steps_total: 1, answers: vec![RewardInput::default()] };
-        let expected = [json!("x")];
-        let input = ScorerInput::new(&request, &expected);
+        let (answers, expected) = (vec![RewardInput::default()], vec![json!("x")]);
+        let input = RewardRequest { answers, expected, ..RewardRequest::default() };
         let to_program = relayed(&input, list.scorers().iter().take(1)).unwrap();
-        assert_eq!(*to_program, request);
+        assert_eq!((&to_program.answers, to_program.expected.len()), (&input.answers, 0));
         let to_both = relayed(&input, list.scorers().iter()).unwrap();
-        assert_eq!(ScorerInput::from_released(&to_both), input);
+        assert_eq!(to_both, input);
     }
 }

@@ -112,6 +112,20 @@ pub struct RewardRequest {
     pub steps_total: u64,
     /// Answers; those to one prompt are neighbours.
     pub answers: Vec<RewardInput>,
+    /// Expected reply for each answer, without reasoning. Answers beyond its end have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected: Vec<Value>,
+    /// Files of the images in prompts and columns, as `data:` URLs by their hashes.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub images: Map<String, Value>,
+}
+
+impl RewardRequest {
+    /// Returns the expected reply for the answer at an index, or null.
+    #[must_use]
+    pub fn expected_at(&self, index: usize) -> &Value {
+        self.expected.get(index).unwrap_or(&Value::Null)
+    }
 }
 
 /// Answer with its rewards.

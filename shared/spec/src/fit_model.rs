@@ -83,7 +83,6 @@ impl Recipe {
         if self.quantization.quantizes() && has_packed_weights(model) {
             self = Self::try_from(as_stored(self.keys().clone()))?;
         }
-        self.follow_released_rewards();
         if let Some(key) = first_image_key(self.keys())
             && model.features.wrapper.is_none()
         {

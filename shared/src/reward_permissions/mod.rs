@@ -8,14 +8,13 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use fleetune_spec::recipe::settings::scorer::{Scorer, scorer_targets};
 use fleetune_spec::recipe::settings::user_code::HasUserCode;
 use fleetune_spec::secret_words::SecretWords;
 use http::Uri;
 use http::uri::Authority;
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::reward::{PythonFunction, Reward, Target};
+use crate::recipe::reward::{PythonFunction, Target};
 use crate::{Input, InputSlot, JobSpec};
 
 /// Last word of a command that stands for any further arguments.
@@ -74,12 +73,6 @@ impl RewardPermissions {
         let flags = Vec::from_iter(missing.map(flag_for).collect::<BTreeSet<_>>());
         (!flags.is_empty()).then(|| flags.join(" "))
     }
-}
-
-/// Returns the programs and URLs of `rewards`.
-#[must_use]
-pub fn reward_targets(rewards: &[Reward]) -> BTreeSet<Target> {
-    scorer_targets(&Scorer::of_rewards(rewards))
 }
 
 /// Returns the command that calls `function`, such as `rewards:length`, through the script that

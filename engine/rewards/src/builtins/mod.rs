@@ -11,7 +11,7 @@ mod tokens;
 use std::fmt;
 
 use fleetune_spec::labels::Label;
-use fleetune_spec::recipe::reward::{Builtin, Reward};
+use fleetune_spec::recipe::reward::Builtin;
 use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerKind};
 use fleetune_spec::{BasicError, RewardInput, RewardRequest, Scores};
 
@@ -19,7 +19,6 @@ pub use self::columns::named_cell;
 use self::expression::Expression;
 use self::numeric::Comparison;
 use self::pattern::Pattern;
-use crate::input::ScorerInput;
 use crate::parts::judged;
 use crate::score::failure;
 
@@ -33,12 +32,17 @@ pub struct Builtins {
 }
 
 impl Builtins {
-    /// Compiles the built-ins among all `rewards` of a recipe.
+    /// Compiles the built-ins among `scorers`.
     ///
     /// # Errors
     /// [`BasicError::Input`] for an invalid schema, expression or regular expression.
-    pub fn new(rewards: &[Reward]) -> Result<Self, BasicError> {
-        builtins_of(&Scorer::of_rewards(rewards))
+    pub fn new(scorers: &[Scorer]) -> Result<Self, BasicError> {
+        let functions = scorers.iter().map(|scorer| {
+            let ScorerKind::Builtin(builtin) = &scorer.kind else { return Ok(None) };
+            let function = compile(builtin).map_err(|cause| failure(&scorer.title(), cause))?;
+            Ok(Some((scorer.title(), function)))
+        });
+        Ok(Self { functions: functions.collect::<Result<_, BasicError>>()? })
     }
 
     /// Scores each answer by the reward at `index_in_recipe`.
@@ -54,22 +58,8 @@ impl Builtins {
         let Some(Some((name, function))) = self.functions.get(index_in_recipe) else {
             return Err(BasicError::internal(format!("reward {index_in_recipe} is no built-in")));
         };
-        function(&ScorerInput::from_released(request).request.answers)
-            .map_err(|cause| failure(name, cause))
+        function(&request.answers).map_err(|cause| failure(name, cause))
     }
-}
-
-/// Compiles the built-ins of a list.
-///
-/// # Errors
-/// As [`Builtins::new`].
-pub fn builtins_of(scorers: &[Scorer]) -> Result<Builtins, BasicError> {
-    let functions = scorers.iter().map(|scorer| {
-        let ScorerKind::Builtin(builtin) = &scorer.kind else { return Ok(None) };
-        let function = compile(builtin).map_err(|cause| failure(&scorer.title(), cause))?;
-        Ok(Some((scorer.title(), function)))
-    });
-    Ok(Builtins { functions: functions.collect::<Result<_, BasicError>>()? })
 }
 
 impl fmt::Debug for Builtins {

@@ -11,8 +11,7 @@ use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_spec::{AnswerParts, BasicError, Notice, RewardInput, RewardRequest, Scores};
 
 use super::project::PythonProject;
-use super::{Externals, job_externals, own_externals, own_python};
-use crate::input::ScorerInput;
+use super::{Externals, own_python};
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::warnings::sandbox_warning;
 use crate::score::excerpt;
@@ -30,7 +29,7 @@ const TOLERANCE: f64 = 1e-6;
 /// Scorers of other kinds get no notices.
 ///
 /// # Errors
-/// As [`own_externals`], and if the file's modules and `files` cannot travel.
+/// As [`Externals::new`], and if the file's modules and `files` cannot travel.
 pub fn compare_with_sandbox(
     scorers: &[Scorer],
     folder: &Path,
@@ -50,7 +49,7 @@ pub fn compare_with_sandbox(
         }
     };
     let shown = request.answers.len();
-    let request = with_forms(&ScorerInput::from_released(request), references).into_released();
+    let request = with_forms(request, references);
     let score = |mut externals: Externals| {
         externals.score(&request, &|| false).map(Option::unwrap_or_default)
     };
@@ -58,12 +57,12 @@ pub fn compare_with_sandbox(
         PythonProject::find(file, scorers.iter().filter_map(Scorer::python), folder)?.parts()?;
     let path_of = |name: &str| folder.join(name);
     let job =
-        job_externals(scorers, folder, &path_of, &|_| parts.clone(), Some(&sandbox), &scratch)?;
+        Externals::of_job(scorers, folder, &path_of, &|_| parts.clone(), Some(&sandbox), &scratch)?;
     let (log, lines) = mpsc::channel::<String>();
     let inside = score(job.logging(move |line| _ = log.send(line)));
     let refusals = lines.try_iter().filter_map(|line| sandbox_warning(&line));
     let mut notices = Vec::from_iter(refusals.map(Notice::warning));
-    let score_outside = || own_externals(scorers, folder).and_then(score);
+    let score_outside = || Externals::new(scorers, folder).and_then(score);
     match (inside, score_outside()) {
         (_, Err(error)) => {
             notices.push(Notice::warning(format!(
@@ -95,9 +94,9 @@ pub fn compare_with_sandbox(
 
 /// Adds the first right answers in each of the [`FORMS`], between the tags of R1. They keep their
 /// tokens, and a fence or a box that they have. They get no expected reply, which no function reads.
-fn with_forms<'a>(input: &ScorerInput<'a>, references: &[usize]) -> ScorerInput<'a> {
-    let mut longer = input.clone();
-    for reference in references.iter().take(REFERENCES_MAX).map(|at| &input.request.answers[*at]) {
+fn with_forms(request: &RewardRequest, references: &[usize]) -> RewardRequest {
+    let mut longer = request.clone();
+    for reference in references.iter().take(REFERENCES_MAX).map(|at| &request.answers[*at]) {
         let text = reference.reply();
         for [mark, before, after] in FORMS {
             let (before, after) = if text.contains(mark) { ("", "") } else { (before, after) };
@@ -107,7 +106,7 @@ fn with_forms<'a>(input: &ScorerInput<'a>, references: &[usize]) -> ScorerInput<
             let parts =
                 episode_of_input(reference).map(|episode| ending_with(episode, &completion));
             let answer = RewardInput { completion, parts, ..reference.clone() };
-            longer.request.to_mut().answers.push(answer);
+            longer.answers.push(answer);
         }
     }
     longer

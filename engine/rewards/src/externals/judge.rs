@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fleetune_spec::Scores;
 use fleetune_spec::recipe::settings::scorer::Judge;
+use fleetune_spec::{RewardRequest, Scores};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::judge_prompt::request;
 use super::protocol::POLL;
 use crate::builtins::columns;
-use crate::input::ScorerInput;
 use crate::score::excerpt;
 
 /// Most open requests of one judge.
@@ -64,11 +63,11 @@ impl Grader {
     /// Returns a score from 0 to 1 for each answer; `None` after a stop.
     pub(super) fn score(
         &self,
-        input: &ScorerInput<'_>,
+        input: &RewardRequest,
         stop: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Scores>, String> {
         let models = self.models.as_deref().ok_or("this run has no fleet to serve a judge")?;
-        let answers = &input.request.answers;
+        let answers = &input.answers;
         if let Some(column) = &self.judge.column {
             columns::require(answers, column)?;
         }

@@ -20,13 +20,12 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, mem, thread};
+use std::{env, thread};
 
-use fleetune_spec::recipe::reward::{PythonFunction, Reward, Target};
+use fleetune_spec::recipe::reward::{PythonFunction, Target};
 use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerRole};
 use fleetune_spec::secret_words::SecretWords;
 use fleetune_spec::{BasicError, RewardRequest, Scores};
-use serde_json::Map;
 
 use self::command::Program;
 use self::http::Server;
@@ -35,7 +34,6 @@ use self::project::PythonProject;
 use self::protocol::Call;
 use self::python::Outcome;
 pub use self::python::{PYTHON_SCRIPT, PythonFile};
-use crate::input::ScorerInput;
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::parts::Parts;
 use crate::score::failure;
@@ -85,17 +83,17 @@ struct External {
 impl External {
     fn ask(
         &mut self,
-        (line, input, epoch): (&Arc<[u8]>, &ScorerInput<'_>, f64),
+        (line, request, epoch): (&Arc<[u8]>, &RewardRequest, f64),
         stop: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Vec<Outcome>>, BasicError> {
-        let answers = input.request.answers.len();
+        let answers = request.answers.len();
         let timeout = self.members.iter().map(|it| it.timeout).sum();
         let mut call = Call::new(Arc::clone(line), answers, timeout, stop);
         let functions = Vec::from_iter(self.members.iter().filter_map(|it| it.function.as_deref()));
         let (alone, mut culprit) = (|scores| vec![(scores, Vec::new())], None);
         let outcomes = match &mut self.receiver {
             Receiver::Server(server) => server.score(&call).map(|scores| scores.map(alone)),
-            Receiver::Judge(grader) => grader.score(input, stop).map(|scores| scores.map(alone)),
+            Receiver::Judge(grader) => grader.score(request, stop).map(|scores| scores.map(alone)),
             Receiver::Program(program) if functions.is_empty() => {
                 program.ask(&call, |reply| protocol::decode(reply, answers).map(alone))
             }
@@ -124,7 +122,7 @@ pub struct Externals {
 }
 
 impl Externals {
-    /// Prepares the external ones among all `rewards` of the user's own recipe, without a sandbox.
+    /// Prepares the external ones among the `scorers` of the user's own recipe, without a sandbox.
     ///
     /// Programs run in `working_folder`, with this process's environment except `FLEETUNE_*` and
     /// the tokens of the Hugging Face hub. Python files get that environment too, and run among copies
@@ -133,24 +131,37 @@ impl Externals {
     /// # Errors
     /// [`BasicError::Input`] for an invalid URL or a missing Python file; [`BasicError::Io`] for an
     /// invalid folder name.
-    pub fn new(rewards: &[Reward], working_folder: &Path) -> Result<Self, BasicError> {
-        own_externals(&Scorer::of_rewards(rewards), working_folder)
+    pub fn new(scorers: &[Scorer], working_folder: &Path) -> Result<Self, BasicError> {
+        let folder = absolute(working_folder)?;
+        Self::with(scorers, &folder, &|name| folder.join(name), &|name, _| {
+            own_program(PYTHON_SCRIPT, name, scorers.iter().filter_map(Scorer::python), &folder)
+        })
     }
 
     /// Prepares the rewards of somebody else's job. Its Python files are at `path_of` their names,
-    /// and run only in `sandbox`, without other files and with temporary ones below `scratch`.
+    /// and run only in `sandbox`, among copies of the `parts_of` their names and with temporary files
+    /// below `scratch`.
     ///
     /// # Errors
     /// As [`Self::new`], and for a `python` reward without a sandbox.
     pub fn of_job(
-        rewards: &[Reward],
+        scorers: &[Scorer],
         working_folder: &Path,
         path_of: &dyn Fn(&str) -> PathBuf,
+        parts_of: &dyn Fn(&str) -> Parts,
         sandbox: Option<&PythonSandbox>,
         scratch: &Path,
     ) -> Result<Self, BasicError> {
-        let scorers = Scorer::of_rewards(rewards);
-        job_externals(&scorers, working_folder, path_of, &|_| Parts::new(), sandbox, scratch)
+        Self::with(scorers, &absolute(working_folder)?, path_of, &|name, file| {
+            let sandbox = sandbox.ok_or("the agent does not allow Python rewards")?;
+            Ok(Program::sandboxed(
+                PYTHON_SCRIPT,
+                sandbox.clone(),
+                scratch.into(),
+                file.clone(),
+                parts_of(name),
+            ))
+        })
     }
 
     fn with(
@@ -299,14 +310,12 @@ impl Externals {
         if self.all.is_empty() || request.answers.is_empty() {
             return Ok(Some(vec![Scores::new(); self.members().count()]));
         }
-        let mut input = ScorerInput::from_released(request);
-        // The files are large, and only the line needs them.
-        let line: Arc<[u8]> = protocol::encode(&input.request, mem::take(&mut input.images)).into();
+        let line: Arc<[u8]> = protocol::encode(request).into();
         let has_failed = AtomicBool::new(false);
         let stop = || has_failed.load(Ordering::Relaxed) || stop();
         let epoch = self.epoch;
         let ask = |external: &mut External| {
-            let outcomes = external.ask((&line, &input, epoch), &stop);
+            let outcomes = external.ask((&line, request, epoch), &stop);
             has_failed.fetch_or(outcomes.is_err(), Ordering::Relaxed);
             outcomes
         };
@@ -335,17 +344,28 @@ impl Externals {
         }
         ordered.into_values().collect()
     }
-}
 
-/// Prepares the external ones of the user's own `scorers`, as [`Externals::new`] does rewards.
-///
-/// # Errors
-/// As [`Externals::new`].
-pub fn own_externals(scorers: &[Scorer], working_folder: &Path) -> Result<Externals, BasicError> {
-    let folder = absolute(working_folder)?;
-    Externals::with(scorers, &folder, &|name| folder.join(name), &|name, _| {
-        own_program(PYTHON_SCRIPT, name, scorers.iter().filter_map(Scorer::python), &folder)
-    })
+    /// Lets the judges among `externals` ask `models`. Without any, they fail.
+    #[must_use]
+    pub fn with_models(mut self, models: Option<&Arc<dyn ServedModels>>) -> Self {
+        for external in &mut self.all {
+            if let Receiver::Judge(grader) = &mut external.receiver {
+                grader.models = models.cloned();
+            }
+        }
+        self
+    }
+
+    /// Keeps the errors of `externals` from repeating what [`Externals::logging`] has shown.
+    #[must_use]
+    pub fn with_shown_log(mut self) -> Self {
+        for external in &mut self.all {
+            if let Receiver::Program(program) = &mut external.receiver {
+                program.is_log_shown = program.log.is_some();
+            }
+        }
+        self
+    }
 }
 
 /// Prepares `script` to run the user's own Python `file`, whose recipe is in the absolute path `folder`.
@@ -370,53 +390,6 @@ fn own_python() -> Result<PathBuf, BasicError> {
     if python.components().count() > 1 { absolute(&python) } else { Ok(python) }
 }
 
-/// Prepares the external `scorers` of somebody else's job, as [`Externals::of_job`] does rewards.
-/// Each Python file gets copies of the `parts_of` its name.
-///
-/// # Errors
-/// As [`Externals::of_job`].
-pub fn job_externals(
-    scorers: &[Scorer],
-    working_folder: &Path,
-    path_of: &dyn Fn(&str) -> PathBuf,
-    parts_of: &dyn Fn(&str) -> Parts,
-    sandbox: Option<&PythonSandbox>,
-    scratch: &Path,
-) -> Result<Externals, BasicError> {
-    Externals::with(scorers, &absolute(working_folder)?, path_of, &|name, file| {
-        let sandbox = sandbox.ok_or("the agent does not allow Python rewards")?;
-        Ok(Program::sandboxed(
-            PYTHON_SCRIPT,
-            sandbox.clone(),
-            scratch.into(),
-            file.clone(),
-            parts_of(name),
-        ))
-    })
-}
-
-/// Lets the judges among `externals` ask `models`. Without any, they fail.
-#[must_use]
-pub fn with_models(mut externals: Externals, models: Option<&Arc<dyn ServedModels>>) -> Externals {
-    for external in &mut externals.all {
-        if let Receiver::Judge(grader) = &mut external.receiver {
-            grader.models = models.cloned();
-        }
-    }
-    externals
-}
-
-/// Keeps the errors of `externals` from repeating what [`Externals::logging`] has shown.
-#[must_use]
-pub fn with_shown_log(mut externals: Externals) -> Externals {
-    for external in &mut externals.all {
-        if let Receiver::Program(program) = &mut external.receiver {
-            program.is_log_shown = program.log.is_some();
-        }
-    }
-    externals
-}
-
 impl PythonSandbox {
     /// Runs a file in the sandbox, with temporary files below `scratch`.
     ///
@@ -426,8 +399,7 @@ impl PythonSandbox {
         let agent = format!("AGENT_PID = {}", std::process::id());
         let content = include_str!("../../python/check.py").replace("AGENT_PID = 0", &agent).into();
         let file = PythonFile { name: "check.py".into(), content };
-        let line =
-            python::encode(&protocol::encode(&RewardRequest::default(), Map::new()), &[], 0.0);
+        let line = python::encode(&protocol::encode(&RewardRequest::default()), &[], 0.0);
         let call = Call::new(line.into(), 0, Duration::from_secs(60), &|| false);
         let mut program =
             Program::sandboxed(PYTHON_SCRIPT, self.clone(), scratch.into(), file, Parts::new());

@@ -42,9 +42,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns a request with the files of its `images` as one line of JSON. Each list has one item for
+/// Returns a request with the files of its images as one line of JSON. Each list has one item for
 /// each answer.
-pub(super) fn encode(request: &RewardRequest, images: Map<String, Value>) -> Vec<u8> {
+pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
     let list = |item: &dyn Fn(&RewardInput) -> Value| request.answers.iter().map(item).collect();
     let names: BTreeSet<_> = request.answers.iter().flat_map(|one| one.columns.keys()).collect();
     let column = |name: &String| list(&|one| one.columns.get(name).cloned().unwrap_or_default());
@@ -63,8 +63,8 @@ pub(super) fn encode(request: &RewardRequest, images: Map<String, Value>) -> Vec
     if request.answers.iter().any(|one| environment(one).is_some()) {
         message["environments"] = list(&|one| environment(one).cloned().unwrap_or_default().into());
     }
-    if !images.is_empty() {
-        message["images"] = Value::Object(images);
+    if !request.images.is_empty() {
+        message["images"] = Value::Object(request.images.clone());
     }
     format!("{message}\n").into_bytes()
 }

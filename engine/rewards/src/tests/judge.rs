@@ -7,9 +7,8 @@ use fleetune_spec::recipe::validate::scorers::ScorerList;
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
+use crate::Externals;
 use crate::externals::judge::{ModelReply, ServedModels};
-use crate::externals::{own_externals, with_models};
-use crate::input::ScorerInput;
 
 /// Fleet whose reply follows from the user's message.
 struct Fleet<F>(F);
@@ -48,12 +47,11 @@ fn judged(
         ..RewardInput::default()
     };
     let answers = replies.iter().map(answer).collect();
-    let request = RewardRequest { answers, ..RewardRequest::default() };
     let expected = Vec::from_iter((4..4 + replies.len()).map(Value::from));
-    let request = ScorerInput::new(&request, &expected).into_released();
+    let request = RewardRequest { answers, expected, ..RewardRequest::default() };
     let models: Arc<dyn ServedModels> = Arc::new(Fleet(reply));
-    let externals = own_externals(list.scorers(), Path::new(".")).unwrap();
-    let scores = with_models(externals, Some(&models)).score(&request, &|| false);
+    let externals = Externals::new(list.scorers(), Path::new(".")).unwrap();
+    let scores = externals.with_models(Some(&models)).score(&request, &|| false);
     scores.map(|it| it.unwrap().remove(0)).map_err(|error| error.to_string())
 }
 
@@ -98,11 +96,9 @@ fn a_program_beside_a_judge_gets_only_the_columns_of_the_row() {
     let program = r#"read -r line; case $line in *expected*) ;; *) echo '{"rewards":[1]}';; esac"#;
     let judge = json!({"judge": "job:7", "rubric": "a"});
     let list = ScorerList::read(vec![json!({"command": ["sh", "-c", program]}), judge]).unwrap();
-    let plain = RewardRequest { answers: vec![RewardInput::default()], ..RewardRequest::default() };
-    let expected = [json!("x")];
-    let request = ScorerInput::new(&plain, &expected).into_released();
-    assert_ne!(*request, plain);
-    let mut externals = own_externals(&list.scorers()[..1], Path::new(".")).unwrap();
+    let (answers, expected) = (vec![RewardInput::default()], vec![json!("x")]);
+    let request = RewardRequest { answers, expected, ..RewardRequest::default() };
+    let mut externals = Externals::new(&list.scorers()[..1], Path::new(".")).unwrap();
     assert_eq!(externals.score(&request, &|| false).unwrap(), Some(vec![vec![Some(1.0)]]));
 }
 

@@ -16,7 +16,7 @@ mod tools;
 
 use std::path::Path;
 
-use fleetune_spec::recipe::reward::Reward;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_spec::recipe::{Objective, RecipeKeys};
 use fleetune_spec::{Recipe, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::Externals;
 
 /// Returns the rewards of a recipe with this list.
-fn rewards(list: &Value) -> Vec<Reward> {
+fn rewards(list: &Value) -> Vec<Scorer> {
     let keys =
         json!({"task": "grpo", "model_name_or_path": "m", "dataset_name": "d", "rewards": list});
     let recipe = Recipe::try_from(RecipeKeys::from_value(keys).unwrap()).unwrap();
@@ -41,7 +41,8 @@ fn request(completions: &[&str], columns: &Value) -> RewardRequest {
         completion_ids: completion.bytes().map(u32::from).collect(),
         columns: columns.as_object().unwrap().clone(),
     };
-    RewardRequest { step: 3, steps_total: 10, answers: completions.iter().map(answer).collect() }
+    let answers = completions.iter().map(answer).collect();
+    RewardRequest { step: 3, steps_total: 10, answers, ..RewardRequest::default() }
 }
 
 fn externals(list: &Value, folder: &Path) -> Externals {

@@ -18,7 +18,6 @@ use super::{ask, request, rewards};
 use crate::Externals;
 use crate::documented_limits::{PARTS_BYTES_MAX, PARTS_MAX};
 use crate::externals::project::PythonProject;
-use crate::externals::{job_externals, own_externals};
 
 pub(super) fn folder(files: &[(&str, &str)]) -> TempDir {
     let folder = tempdir().unwrap();
@@ -31,7 +30,7 @@ pub(super) fn folder(files: &[(&str, &str)]) -> TempDir {
 }
 
 fn scorers(file: &str, files: &[&str]) -> Vec<Scorer> {
-    Scorer::of_rewards(&rewards(&json!([{"python": format!("{file}:f"), "files": files}])))
+    rewards(&json!([{"python": format!("{file}:f"), "files": files}]))
 }
 
 fn find(folder: &Path, file: &str, files: &[&str]) -> Result<PythonProject, String> {
@@ -195,7 +194,9 @@ fn a_job_and_a_local_run_change_only_their_copy_of_a_database() {
         let parts = find(root, "main.py", files).unwrap().parts().unwrap();
         let list = scorers("main.py", files);
         let path_of = |name: &str| root.join(name);
-        outcome(job_externals(&list, root, &path_of, &|_| parts.clone(), sandbox, root).unwrap())
+        outcome(
+            Externals::of_job(&list, root, &path_of, &|_| parts.clone(), sandbox, root).unwrap(),
+        )
     };
     let sandboxes = on_both_kernels(&SANDBOX);
     // Each run would get other scores if the one before had changed the originals.
@@ -209,7 +210,7 @@ fn a_job_and_a_local_run_change_only_their_copy_of_a_database() {
     assert!(error.contains("runner.py, line 5: OperationalError: no such table"), "{error}");
     assert!(log.contains("warning: there is no `shop.sqlite`"), "{log}");
 
-    let local = |files: &[&str]| outcome(own_externals(&scorers("main.py", files), root).unwrap());
+    let local = |files: &[&str]| outcome(Externals::new(&scorers("main.py", files), root).unwrap());
     for _ in 0..2 {
         let (scores, log) = local(&["shop.sqlite", "tables/"]);
         assert_eq!(scores, Ok(json!([[4.0, 2.0]])));
@@ -240,7 +241,7 @@ fn a_local_run_copies_the_target_of_a_link_with_its_latest_rows() {
     let originals =
         || ["", "-wal"].map(|end| fs::read(root.join(format!("far/live.sqlite{end}"))).unwrap());
     let before = originals();
-    let (scores, _) = outcome(own_externals(&scorers("main.py", &["a.db"]), root).unwrap());
+    let (scores, _) = outcome(Externals::new(&scorers("main.py", &["a.db"]), root).unwrap());
     assert_eq!(scores, Ok(json!([[2.0, 1.0]])));
     assert!(originals() == before);
 }
@@ -258,7 +259,7 @@ fn a_file_without_parts_reaches_the_recipes_folder_only_by_an_absolute_path() {
          def f(): return [0, 0]\n"
     );
     fs::write(root.join("main.py"), main).unwrap();
-    let (scores, log) = outcome(own_externals(&scorers("main.py", &[]), root).unwrap());
+    let (scores, log) = outcome(Externals::new(&scorers("main.py", &[]), root).unwrap());
     assert!(scores.is_ok() && log.contains("has written `relative` in its temporary"), "{log}");
     assert!(root.join("absolute").exists() && !root.join("relative").exists());
 }
@@ -271,7 +272,7 @@ fn the_original_of_a_named_file_cannot_be_opened_for_writing() {
     let run = |call: String| {
         fs::write(root.join("main.py"), format!("import sqlite3\ndef f(): {call}; return [0, 0]"))
             .unwrap();
-        outcome(own_externals(&scorers("main.py", &["a.db"]), root).unwrap()).0
+        outcome(Externals::new(&scorers("main.py", &["a.db"]), root).unwrap()).0
     };
     for call in [format!("sqlite3.connect({original:?})"), format!("open({original:?}, 'w')")] {
         assert!(run(call).unwrap_err().contains("the original of a file in `files`"));
@@ -303,7 +304,8 @@ fn a_module_on_the_search_path_changes_no_original() {
             let folder =
                 folder(&[("rewards/main.py", main), ("app/db.py", &module), ("data/a.db", "rows")]);
             let run = |files: &[&str]| {
-                outcome(own_externals(&scorers("rewards/main.py", files), folder.path()).unwrap()).0
+                outcome(Externals::new(&scorers("rewards/main.py", files), folder.path()).unwrap())
+                    .0
             };
             run(&["data/a.db", "app"]).unwrap();
             let refusal = run(&["data/a.db"]).unwrap_err();
@@ -349,7 +351,7 @@ fn a_function_that_takes_messages_for_texts_is_told() {
         let source = format!("def f(completions, **kwargs):\n    return {body}\n");
         let folder = folder(&[("main.py", source.as_str())]);
         let (log, lines) = mpsc::channel();
-        let externals = own_externals(&scorers("main.py", &[]), folder.path()).unwrap();
+        let externals = Externals::new(&scorers("main.py", &[]), folder.path()).unwrap();
         let mut externals = externals.logging(move |line| log.send(line).unwrap());
         let mut request = request(&["a"], &json!({}));
         request.answers[0].prompt = json!([{"role": "user", "content": "question"}]);

@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use super::{ask, assert_fails, externals, request, rewards};
-use crate::externals::with_shown_log;
-use crate::input::ScorerInput;
+use crate::sandbox::parts::Parts;
 use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
 
 pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {
@@ -33,8 +32,15 @@ impl Project {
 
     pub(super) fn job(&self, list: &Value, sandbox: &PythonSandbox) -> Externals {
         let folder = self.0.path();
-        Externals::of_job(&rewards(list), folder, &|it| folder.join(it), Some(sandbox), folder)
-            .unwrap()
+        Externals::of_job(
+            &rewards(list),
+            folder,
+            &|it| folder.join(it),
+            &|_| Parts::new(),
+            Some(sandbox),
+            folder,
+        )
+        .unwrap()
     }
 }
 
@@ -148,7 +154,7 @@ fn a_traceback_is_in_the_shown_log_or_in_the_error() {
         let project = Project::new(&source);
         let (log, lines) = mpsc::channel();
         let externals = project.own(&functions(&["broken"]));
-        let mut externals = with_shown_log(externals.logging(move |line| log.send(line).unwrap()));
+        let mut externals = externals.logging(move |line| log.send(line).unwrap()).with_shown_log();
         let error = ask(&mut externals, &request(&["a"], &json!({}))).unwrap_err();
         assert!(error.contains("line 3: ZeroDivisionError"), "{error}");
         assert_eq!(lines.try_iter().any(|it| it.contains("Traceback")), is_logged);
@@ -169,7 +175,8 @@ fn an_earlier_script_keeps_a_process_for_each_function() {
 fn a_jobs_file_never_runs_without_the_sandbox() {
     let project = Project::new("");
     let (rewards, folder) = (rewards(&functions(&["f"])), project.0.path());
-    let refused = Externals::of_job(&rewards, folder, &|it| folder.join(it), None, folder);
+    let refused =
+        Externals::of_job(&rewards, folder, &|it| folder.join(it), &|_| Parts::new(), None, folder);
     assert_fails(refused.map_err(|it| it.to_string()), "does not allow Python rewards");
 }
 
@@ -186,9 +193,7 @@ fn a_function_gets_the_images_of_prompts_and_columns() {
     let url = "data:image/gif;base64,R0lGODlhAQABAIAAAAAAAAAAACwAAAAAAQABAAAIBAABBAQAOw==";
     let answer = &mut request.answers[0];
     answer.prompt = json!([{"role": "user", "content": [{"type": "image", "image": reference}]}]);
-    let mut input = ScorerInput::new(&request, &[]);
-    input.images.insert("ab".into(), json!(url));
-    let request = input.into_released();
+    request.images.insert("ab".into(), json!(url));
     let list = functions(&["sees"]);
     for mut externals in [project.own(&list), project.job(&list, &SANDBOX)] {
         assert_eq!(ask(&mut externals, &request).unwrap(), [[Some(1.0)]]);

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use fleetune_spec::ByteSize;
-use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_test_support::in_child_process;
 use landlock::ABI;
 use nix::libc::{EAGAIN, EFBIG, ENOMEM};
@@ -366,7 +365,7 @@ fn a_comparison_tells_different_random_and_equal_scores_apart() {
          def length(completions): return [len(it) for it in completions]\n\
          def flat(completions): return [0 for _ in completions]",
     );
-    let scorers = Scorer::of_rewards(&rewards(&functions(&["fenced", "noisy", "length", "flat"])));
+    let scorers = rewards(&functions(&["fenced", "noisy", "length", "flat"]));
     let request = request(&["", "right"], &json!({}));
     let notices = compare_with_sandbox(&scorers, project.0.path(), &request, &[1]).unwrap();
     let expected = [
@@ -386,7 +385,7 @@ fn a_comparison_tells_different_random_and_equal_scores_apart() {
     }
     let project =
         Project::new("def once(completions): return [it.count('```') for it in completions]");
-    let scorers = Scorer::of_rewards(&rewards(&functions(&["once"])));
+    let scorers = rewards(&functions(&["once"]));
     let fenced = super::request(&["```\nright\n```"], &json!({}));
     let notices = compare_with_sandbox(&scorers, project.0.path(), &fenced, &[0]).unwrap();
     assert!(notices[0].to_string().contains("all made-up answers one score"), "{notices:#?}");

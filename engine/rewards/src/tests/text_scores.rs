@@ -6,14 +6,13 @@ use fleetune_spec::{AnswerParts, RewardRequest};
 use serde_json::{Value, json};
 
 use super::request;
-use crate::input::ScorerInput;
 use crate::text_scores::{LCS_BYTES_MAX, text_scores};
 
 fn of_request(entry: &Value, asked: &RewardRequest, cell: &Value) -> Result<Option<f64>, String> {
     let list = ScorerList::read(vec![entry.clone()]).unwrap();
     let scorer = &list.scorers()[0];
     let text = scorer.text_score().unwrap();
-    let input = ScorerInput::new(asked, std::slice::from_ref(cell));
+    let input = RewardRequest { expected: vec![cell.clone()], ..asked.clone() };
     let scores = text_scores(&scorer.title(), text, &input);
     let score = scores.map_err(|error| error.to_string())?.remove(0);
     let has_counts = matches!(

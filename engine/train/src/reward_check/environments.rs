@@ -59,7 +59,6 @@ fn keep_rows(check: &mut RewardCheck, rows_max: usize) {
             scores.truncate(count);
         }
     }
-    check.copy_to_released();
 }
 
 /// Makes an answer the only turn of an `episode`.

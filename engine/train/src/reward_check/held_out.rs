@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
-use fleetune_rewards::builtins::builtins_of;
-use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::Builtins;
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
@@ -35,7 +34,7 @@ pub(crate) fn check_held_out(recipe: &Recipe, held_out: Option<&Prompts>) -> Res
     let Some(columns) = columns.collect::<Option<Vec<_>>>() else {
         return Ok(());
     };
-    let builtins = builtins_of(rewards)?;
+    let builtins = Builtins::new(rewards)?;
     for i in 0..prompts.len() {
         let prompt = prompt_at(prompts, i)?.into_holder();
         let request = request(made_up(&prompt, rewards, None, Markup::default())?.iter());
@@ -74,8 +73,7 @@ pub(crate) fn try_held_out(
     let first = prompt_at(held_out, 0)?.into_holder();
     let sentence = &made_up(&first, rewards, None, Markup::default())?[1];
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
-    let input = ScorerInput::new(&request, &[]);
-    let sent = relayed(&input, rewards.iter()).map_err(EngineError::from)?;
+    let sent = relayed(&request, rewards.iter()).map_err(EngineError::from)?;
     let place = format!("the validation rows have no `{}`", lacking.join("` and no `"));
     observer.external_rewards(&sent).map_err(|error| error.at(place))?.ok_or(Halt::Stop).map(drop)
 }

@@ -5,15 +5,12 @@ mod answers;
 mod dropout;
 pub mod environments;
 mod held_out;
-pub mod outcomes;
 mod references;
 
 use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::builtins::builtins_of;
-use fleetune_rewards::input::ScorerInput;
-use fleetune_shared::recipe::reward::{Builtin, Extract, Reward};
+use fleetune_shared::recipe::reward::{Builtin, Extract};
 use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;
@@ -36,11 +33,10 @@ pub(crate) const SPREAD: usize = 200;
 pub struct RewardCheck {
     /// Answers to the first prompts, each with the number of its row, counted from 1.
     pub answers: Vec<(usize, MadeUp)>,
-    /// Rewards in the recipe's order, without the kinds that came after version 0.4.0.
-    pub rewards: Vec<(Reward, Outcome)>,
+    /// All scorers in the recipe's order, each with its outcome.
+    pub outcomes: Vec<(Scorer, Outcome)>,
     /// Expected reply for each of `answers`.
     expected: Vec<Value>,
-    outcomes: Vec<(Scorer, Outcome)>,
     references: References,
     /// Warnings from trials that the caller has made.
     added_warnings: Vec<String>,
@@ -119,7 +115,7 @@ impl RewardCheck {
         trials: impl Iterator<Item = Result<Trial>>,
         tokenizer: Option<&Tokenizer>,
     ) -> Result<Self> {
-        let builtins = builtins_of(rewards)?;
+        let builtins = Builtins::new(rewards)?;
         let template = tokenizer.map(ChatTemplate::of).transpose()?.flatten();
         let markup = template.as_ref().map(ChatTemplate::reply_markup).unwrap_or_default();
         let untried = |reward: &Scorer| {
@@ -130,25 +126,18 @@ impl RewardCheck {
             }
         };
         let outcomes = rewards.iter().map(|reward| (reward.clone(), untried(reward)));
-        let (answers, released, expected, references, added_warnings) = Default::default();
-        let mut check = Self {
-            answers,
-            rewards: released,
-            expected,
-            outcomes: outcomes.collect(),
-            references,
-            added_warnings,
-        };
+        let (answers, expected, references, added_warnings) = Default::default();
+        let mut check =
+            Self { answers, expected, outcomes: outcomes.collect(), references, added_warnings };
         for trial in trials {
             let Trial { prompt, expected, place, shown_as } = trial?;
             let is_shown = shown_as.is_some();
             let answers = made_up(&prompt, rewards, tokenizer, markup)?;
-            let request = request(answers.iter());
             let expected = vec![without_reasoning(&expected, markup); answers.len()];
-            let input = ScorerInput::new(&request, &expected);
+            let request = RewardRequest { expected, ..request(answers.iter()) };
             for (index, (reward, outcome)) in check.outcomes.iter_mut().enumerate() {
                 let Outcome::Scored { scores, applies } = outcome else { continue };
-                match pure_scores(&builtins, (index, &*reward), &input) {
+                match pure_scores(&builtins, (index, &*reward), &request) {
                     Ok(own) => {
                         let is_scored = own.iter().any(Option::is_some);
                         *applies |= is_scored;
@@ -162,17 +151,15 @@ impl RewardCheck {
             }
             if let Some(row) = shown_as {
                 check.answers.extend(answers.into_iter().map(|answer| (row, answer)));
-                check.expected.extend(expected);
+                check.expected.extend(request.expected);
             }
         }
-        check.copy_to_released();
         Ok(check)
     }
 
-    fn copy_to_released(&mut self) {
-        let released =
-            |(scorer, outcome): &(Scorer, Outcome)| Some((scorer.to_reward()?, outcome.clone()));
-        self.rewards = self.outcomes.iter().filter_map(released).collect();
+    /// Adds a warning from a trial that the caller has made.
+    pub fn add_warning(&mut self, text: String) {
+        self.added_warnings.push(text);
     }
 
     /// Adds the scores that `ask` gets for the shown answers from the external rewards at `positions`.
@@ -181,10 +168,10 @@ impl RewardCheck {
         positions: &[usize],
         ask: impl FnOnce(&RewardRequest) -> Result<Option<Vec<Scores>>, BasicError>,
     ) {
-        let request = request(self.answers.iter().map(|(_, answer)| answer));
+        let answers = self.answers.iter().map(|(_, answer)| answer);
+        let request = RewardRequest { expected: self.expected.clone(), ..request(answers) };
         let scorers = positions.iter().map(|position| &self.outcomes[*position].0);
-        let input = ScorerInput::new(&request, &self.expected);
-        let asked = relayed(&input, scorers).and_then(|it| ask(&it));
+        let asked = relayed(&request, scorers).and_then(|it| ask(&it));
         for (index, position) in positions.iter().enumerate() {
             self.outcomes[*position].1 = match &asked {
                 Ok(all) => {
@@ -194,7 +181,6 @@ impl RewardCheck {
                 Err(error) => Outcome::Failed(error.to_string()),
             };
         }
-        self.copy_to_released();
     }
 
     /// Returns a warning for each reward that gave no score at all, or none for a row that has
@@ -264,7 +250,7 @@ pub(crate) fn check_row(builtins: &Builtins, rewards: &[Scorer], prompt: &Prompt
         if is_pure(reward) {
             let tried = answers.chunks(1).map(|one| {
                 let request = request(one.iter());
-                pure_scores(builtins, (index, reward), &ScorerInput::new(&request, &[]))
+                pure_scores(builtins, (index, reward), &request)
             });
             tried.reduce(Result::or).transpose()?;
         }
@@ -280,5 +266,5 @@ fn spread(prompts: &Prompts) -> impl Iterator<Item = usize> + use<> {
 
 fn request<'a>(answers: impl Iterator<Item = &'a MadeUp>) -> RewardRequest {
     let answers = answers.map(|answer| answer.input.clone()).collect();
-    RewardRequest { step: 0, steps_total: 1, answers }
+    RewardRequest { steps_total: 1, answers, ..RewardRequest::default() }
 }

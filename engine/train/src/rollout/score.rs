@@ -5,7 +5,6 @@ use std::sync::Arc;
 use fleetune_data::batch::{TokenBatch, TokenRow};
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
-use fleetune_rewards::input::ScorerInput;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::tool_use::ToolCounts;
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
@@ -61,8 +60,11 @@ pub(super) fn sample_and_score(
     let answers = sample(context, model, draws, group, observer)?;
     let _phase = Phase::begin("scoring answers", 0);
     let prompts = || draws.iter().flat_map(|draw| std::iter::repeat_n(&draw.prompt, group));
-    let mut request =
-        RewardRequest { step: state.step, steps_total: state.steps_total, answers: Vec::new() };
+    let mut request = RewardRequest {
+        step: state.step,
+        steps_total: state.steps_total,
+        ..RewardRequest::default()
+    };
     for (prompt, Drawn { answer, reply, .. }) in prompts().zip(&answers) {
         request.answers.push(context.reward_input(prompt, &answer.tokens, reply)?);
     }
@@ -78,9 +80,8 @@ pub(super) fn sample_and_score(
     observer.set_epoch(state.step as f64 / steps_per_epoch(context.prompts).max(1) as f64);
     let markup = context.codec.as_ref().map(TextCodec::markup).unwrap_or_default();
     let expected = draws.iter().map(|draw| without_reasoning(&draw.expected, markup));
-    let expected = Vec::from_iter(expected.flat_map(|it| std::iter::repeat_n(it, group)));
-    let input = ScorerInput::new(&request, &expected);
-    let rewarded = context.rewards.score(&input, observer, |index, observer| {
+    request.expected = Vec::from_iter(expected.flat_map(|it| std::iter::repeat_n(it, group)));
+    let rewarded = context.rewards.score(&request, observer, |index, observer| {
         let (rewards, base) = companions.rewards(model);
         rewards[index].scores(
             base,

@@ -146,7 +146,8 @@ impl Signal {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
+    use fleetune_shared::recipe::reward::Builtin;
+    use fleetune_shared::recipe::settings::scorer::{ScorerKind, ScorerRole};
 
     use super::*;
 
@@ -159,10 +160,14 @@ mod tests {
     }
 
     fn said(signal: &Signal) -> String {
-        let kind = || RewardKind::Builtin(Builtin::ThinkFormat);
-        let rewards =
-            ["a", "b"].map(|name| Reward { name: name.into(), weight: 1.0, kind: kind() });
-        signal.warnings(&Scorer::of_rewards(&rewards)).join("\n")
+        let kind = || ScorerKind::Builtin(Builtin::ThinkFormat);
+        let rewards = ["a", "b"].map(|name| Scorer {
+            name: name.into(),
+            weight: 1.0,
+            kind: kind(),
+            role: ScorerRole::Reward,
+        });
+        signal.warnings(&rewards).join("\n")
     }
 
     #[test]

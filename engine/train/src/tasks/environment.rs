@@ -14,12 +14,8 @@ impl EvalOptions {
 
     /// Returns the rewards or the scorers by which the answers are scored.
     pub(super) fn scoring_as(&self, role: ScorerRole) -> Vec<Scorer> {
-        let listed = match role {
-            ScorerRole::Reward => &self.rewards_in_effect(),
-            ScorerRole::Metric => self.eval_scorers(),
-        };
         let tools = self.toolbox.as_ref().filter(|_| role == self.role_of_environment());
-        with_environment(listed, tools, role)
+        with_environment(self.scorers_as(role), tools, role)
     }
 
     /// Returns the lists that score each answer. A check before the run has no toolbox, so any

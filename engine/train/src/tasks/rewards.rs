@@ -7,9 +7,8 @@ use fleetune_data::batch::TokenBatch;
 use fleetune_data::{Prompt, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::{End, Response, TextCodec};
-use fleetune_rewards::builtins::builtins_of;
-use fleetune_rewards::input::ScorerInput;
-use fleetune_shared::recipe::settings::scorer::ScorerRole;
+use fleetune_rewards::Builtins;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::recipe::{DataSettings, Online};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;
@@ -39,9 +38,9 @@ pub(super) fn check_columns(tasks: &Survey, options: &EvalOptions) -> Result<()>
     if tasks.has_images {
         options.online().map_or(Ok(()), refuse_for_images)?;
     }
-    let rewards = &options.rewards_in_effect();
+    let rewards = options.reward_scorers();
     let Some(first) = &tasks.first_question else { return Ok(()) };
-    check_row(&builtins_of(rewards)?, rewards, &row_of(first, &tasks.columns)).map_err(at(first))
+    check_row(&Builtins::new(rewards)?, rewards, &row_of(first, &tasks.columns)).map_err(at(first))
 }
 
 /// Rewards of a recipe, with their models.
@@ -115,7 +114,7 @@ impl<'a> Rewards<'a> {
         let texts = || ScoredTexts::new(&settings, Some(codec.tokenizer()), model.spec());
         let texts = (!self.models.is_empty()).then(texts).transpose()?;
         // A reward that changes during a run sees its end.
-        let mut request = RewardRequest { step: 1, steps_total: 1, answers: Vec::new() };
+        let mut request = RewardRequest { step: 1, steps_total: 1, ..RewardRequest::default() };
         let mut batches = Vec::new();
         for (row, response) in batch {
             let Prompt { prompt, columns, .. } = row.clone();
@@ -127,9 +126,8 @@ impl<'a> Rewards<'a> {
             request.answers.push(input);
         }
         let markup = codec.markup();
-        let expected = Vec::from_iter(expected.iter().map(|it| without_reasoning(it, markup)));
-        let input = ScorerInput::new(&request, &expected);
-        let mut rewarded = self.panel.score(&input, observer, |index, observer| {
+        request.expected = Vec::from_iter(expected.iter().map(|it| without_reasoning(it, markup)));
+        let mut rewarded = self.panel.score(&request, observer, |index, observer| {
             self.models[index].scores(
                 model,
                 &Scorable { answers: &request.answers, batches: &batches },

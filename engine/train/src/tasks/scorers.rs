@@ -5,8 +5,7 @@ use std::path::Path;
 
 use fleetune_analysis::scores::ScoreCounts;
 use fleetune_data::{Markup, ModelFormat, Prompt};
-use fleetune_rewards::builtins::builtins_of;
-use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::Builtins;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::Episode;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
@@ -34,7 +33,7 @@ const BATCH: usize = 32;
 pub(super) fn check_scorers(tasks: &Survey, scorers: &[Scorer]) -> Result<()> {
     let Some(first) = &tasks.first_question else { return Ok(()) };
     let row = scored_row(first, &tasks.scored_columns);
-    check_row(&builtins_of(scorers)?, scorers, &row).map_err(at(first))
+    check_row(&Builtins::new(scorers)?, scorers, &row).map_err(at(first))
 }
 
 /// Tries the environment on the first question of an evaluation. Returns `None` without either.
@@ -151,10 +150,10 @@ impl Scorers {
         for batch in answers.chunks(BATCH) {
             Halt::if_requested(observer)?;
             let answers = batch.iter().map(answer).collect();
-            let request = RewardRequest { step, steps_total, answers };
             let verdicts = batch.iter().map(|it| it.is_correct.map(f64::from));
             let expected = Vec::from_iter(batch.iter().map(reply));
-            let input = ScorerInput::new(&request, &expected);
+            let request =
+                RewardRequest { step, steps_total, answers, expected, ..RewardRequest::default() };
             let mut texts = Vec::new();
             for by in references {
                 texts.push(match self.0.encoder(&by.name) {
@@ -162,7 +161,7 @@ impl Scorers {
                     None => Scored::of_texts(by, tasks, batch, &request)?,
                 });
             }
-            let found = self.0.by_scorer(&input, observer, |scorer, _| {
+            let found = self.0.by_scorer(&request, observer, |scorer, _| {
                 let own = texts.iter().find(|it| it.name == scorer.name);
                 Ok(own.map_or_else(|| verdicts.clone().collect(), |it| it.scores.clone()))
             })?;

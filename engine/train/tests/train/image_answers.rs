@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
 use fleetune_images::encode::png;
-use fleetune_rewards::input::ScorerInput;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::vision::Size;
 use fleetune_shared::{
@@ -224,8 +223,8 @@ fn sampling_learning_and_rewards_all_get_the_images() {
         train(&run.order, &mut observer).unwrap();
         let difference = observer.watch.steps()[0].extra["sampling/sampling_logp_difference/max"];
         assert!(difference < 1e-3, "{keys}: {difference}");
-        let input = ScorerInput::from_released(&observer.requests[0]);
-        let first = &input.request.answers[0];
+        let input = &observer.requests[0];
+        let first = &input.answers[0];
         let hash = first.columns["images"][0]["blake3"].as_str().unwrap();
         let url = input.images[hash].as_str().unwrap();
         assert!(url.starts_with("data:image/png;base64,"), "{keys}");

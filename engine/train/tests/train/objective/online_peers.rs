@@ -1,7 +1,6 @@
 //! Advantages and losses of GRPO, RLOO and PPO, compared with TRL.
 
 use fleetune_shared::Scores;
-use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::recipe::{Algorithm, Online};
 use fleetune_train::objective::{
     Answer, MetricAccumulator, grpo, grpo_advantages, leave_one_out, metrics_of_rewards,
@@ -24,7 +23,7 @@ fn advantages_and_metrics_of_rewards_are_those_of_trl() {
     for case in &cases {
         let (name, online) = (case["name"].as_str().unwrap(), settings(case));
         let scores: Vec<Scores> = from_value(case["rewards"].clone()).unwrap();
-        let rewards = Scorer::of_rewards(&online.rewards);
+        let rewards = online.rewards;
         let totals = weighted_sums(&rewards, &scores);
         let found = match online.algorithm {
             Algorithm::Grpo(it) => grpo_advantages(&it, &rewards, &scores, 4),

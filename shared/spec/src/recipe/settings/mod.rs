@@ -47,7 +47,6 @@ use crate::{NotifyUrl, Requirements};
 pub struct Recipe {
     pub(super) keys: RecipeKeys,
     pub(super) loop_settings: Option<LoopSettings>,
-    pub(super) rewards: Vec<Scorer>,
     pub(super) scorers: Vec<Scorer>,
     pub(super) tools: Option<Box<ToolSettings>>,
     /// The key `vision` with the recipe's options, if it is valid.
@@ -108,7 +107,9 @@ impl Recipe {
 impl HasScorers for Recipe {
     fn scorers_as(&self, role: ScorerRole) -> &[Scorer] {
         match role {
-            ScorerRole::Reward => &self.rewards,
+            ScorerRole::Reward => {
+                self.objective.online().map_or(&[][..], |online| &online.rewards[..])
+            }
             ScorerRole::Metric => &self.scorers,
         }
     }
@@ -120,24 +121,7 @@ impl HasTools for Recipe {
     }
 }
 
-/// Returns the rewards that a run follows. They differ from [`HasScorers::reward_scorers`] if a
-/// program has changed the released field [`Online::rewards`].
-#[must_use]
-pub fn rewards_in_effect(recipe: &Recipe) -> Vec<Scorer> {
-    let Some(online) = recipe.objective.online() else { return Vec::new() };
-    if Vec::from_iter(recipe.rewards.iter().filter_map(Scorer::to_reward)) == online.rewards {
-        return recipe.rewards.clone();
-    }
-    let of_later_kinds = recipe.rewards.iter().filter(|it| it.to_reward().is_none()).cloned();
-    Scorer::of_rewards(&online.rewards).into_iter().chain(of_later_kinds).collect()
-}
-
 impl Recipe {
-    /// Takes over a change of [`Online::rewards`].
-    pub(crate) fn follow_released_rewards(&mut self) {
-        self.rewards = rewards_in_effect(self);
-    }
-
     /// Returns the recipe as one line of JSON with keys in a fixed order.
     #[must_use]
     pub fn canonical_json(&self) -> String {

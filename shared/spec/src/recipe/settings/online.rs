@@ -3,7 +3,7 @@
 use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::super::policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
-use super::reward::Reward;
+use super::scorer::Scorer;
 
 /// Reinforcement learning: sampling, rewards and the loss.
 #[derive(Clone, Debug, PartialEq)]
@@ -12,9 +12,8 @@ pub struct Online {
     pub algorithm: Algorithm,
     /// Sampling of answers.
     pub generation: Generation,
-    /// Functions that score answers, without the kinds that came after version 0.4.0. At least one of
-    /// any kind, except for [`Algorithm::Generate`].
-    pub rewards: Vec<Reward>,
+    /// Functions that score answers. At least one, except for [`Algorithm::Generate`].
+    pub rewards: Vec<Scorer>,
     /// Subtracted from the reward of an answer that does not end.
     pub missing_eos_penalty: f64,
     /// Whether answers that do not end are left out of the loss.
@@ -39,7 +38,7 @@ impl Online {
 
     /// Iterates over the reward models, as the recipe names them.
     pub fn reward_models(&self) -> impl Iterator<Item = &str> {
-        self.rewards.iter().filter_map(Reward::model)
+        self.rewards.iter().filter_map(Scorer::model)
     }
 
     /// Returns the number of reward models that are adapters on the policy's base.

@@ -1,33 +1,10 @@
 //! Functions that score answers, as the recipe's `rewards` names them.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::secret::Secret;
-
-/// Entry of `rewards`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Reward {
-    /// Name in metrics, unique in its recipe.
-    pub name: String,
-    /// Factor of its scores in the sum of all rewards.
-    pub weight: f64,
-    /// Source of the scores.
-    pub kind: RewardKind,
-}
-
-/// Source of scores.
-#[derive(Clone, Debug, PartialEq)]
-pub enum RewardKind {
-    /// Pure function of an answer and its row.
-    Builtin(Builtin),
-    /// Adapter or whole model with a score: a folder or a job, as written.
-    Model(String),
-    /// Program or server, which the trainer cannot reach by itself.
-    External(External),
-}
 
 /// Pure function of an answer and its row.
 #[derive(Clone, Debug, PartialEq)]
@@ -169,37 +146,5 @@ impl PythonFunction {
             && name.starts_with(|c: char| !c.is_numeric())
             && name.chars().all(|c| c.is_alphanumeric() || c == '_');
         is_valid.then(|| Self { file: file.into(), name: name.into(), files: Vec::new() })
-    }
-
-    /// Returns the files of the functions among `rewards`.
-    #[must_use]
-    pub fn files_of(rewards: &[Reward]) -> BTreeSet<&str> {
-        rewards.iter().filter_map(Reward::python).map(|it| it.file.as_str()).collect()
-    }
-}
-
-impl Reward {
-    /// Returns the reward model as the recipe names it, if this is one.
-    #[must_use]
-    pub fn model(&self) -> Option<&str> {
-        match &self.kind {
-            RewardKind::Model(model) => Some(model),
-            _ => None,
-        }
-    }
-
-    /// Returns the function of a `python` reward.
-    #[must_use]
-    pub fn python(&self) -> Option<&PythonFunction> {
-        self.external()?.python()
-    }
-
-    /// Returns the program or server, if this is one.
-    #[must_use]
-    pub fn external(&self) -> Option<&External> {
-        match &self.kind {
-            RewardKind::External(external) => Some(external),
-            _ => None,
-        }
     }
 }

@@ -1,6 +1,4 @@
-//! Scorers: the entries of `rewards` and of `scorers`, as the product uses them.
-//!
-//! The released [`Reward`] is closed, so it holds only the kinds of version 0.4.0.
+//! Scorers: the entries of `rewards` and of `scorers`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::encoder_score::{EncoderMeasure, EncoderScore};
-use super::reward::{Builtin, External, PythonFunction, Reward, RewardKind, Target};
+use super::reward::{Builtin, External, PythonFunction, Target};
 use super::text_score::TextScore;
 
 /// Function that gives a completion a number.
@@ -195,37 +193,6 @@ impl Scorer {
             || self.python().is_some()
             || self.judge().is_some()
             || self.encoder().is_some()
-    }
-
-    /// Converts entries of the released type.
-    #[must_use]
-    pub fn of_rewards(rewards: &[Reward]) -> Vec<Self> {
-        let convert = |reward: &Reward| {
-            let Reward { name, weight, kind } = reward.clone();
-            let kind = match kind {
-                RewardKind::Builtin(builtin) => ScorerKind::Builtin(builtin),
-                RewardKind::Model(model) => ScorerKind::Model(model),
-                RewardKind::External(external) => ScorerKind::External(external),
-            };
-            Self { name, weight, kind, role: ScorerRole::Reward }
-        };
-        rewards.iter().map(convert).collect()
-    }
-
-    /// Converts to the released type, if that has its kind.
-    #[must_use]
-    pub fn to_reward(&self) -> Option<Reward> {
-        let kind = match self.kind.clone() {
-            ScorerKind::Builtin(builtin) => RewardKind::Builtin(builtin),
-            ScorerKind::Model(model) => RewardKind::Model(model),
-            ScorerKind::External(external) => RewardKind::External(external),
-            ScorerKind::Text(_)
-            | ScorerKind::Verdict
-            | ScorerKind::Environment
-            | ScorerKind::Judge(_)
-            | ScorerKind::Encoder(_) => return None,
-        };
-        Some(Reward { name: self.name.clone(), weight: self.weight, kind })
     }
 }
 

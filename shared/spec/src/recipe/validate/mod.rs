@@ -100,7 +100,6 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
             .transpose()?,
         vision: images::images(rules, &file, &method)?,
         objective,
-        rewards,
         scorers,
         tools: tools.map(Box::new),
         data,

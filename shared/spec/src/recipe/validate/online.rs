@@ -33,7 +33,7 @@ pub(super) fn online(
     let penalty = file.missing_eos_penalty;
     let online = Online {
         generation: generation(rules, file, batching)?,
-        rewards: rewards.iter().filter_map(Scorer::to_reward).collect(),
+        rewards: rewards.to_vec(),
         missing_eos_penalty: rules.number("missing_eos_penalty", penalty, 0.0, 0.0, 1e6)?,
         mask_truncated_completions: file.mask_truncated_completions.unwrap_or(false),
         reference_sync: reference_sync(rules, file, &algorithm)?,

@@ -228,19 +228,4 @@ mod tests {
         assert_eq!(moved.check_resumes(&first, None), Ok(()));
         assert_eq!(other.check_resumes(&first, None).unwrap_err().key, "scorers");
     }
-
-    #[test]
-    fn a_run_follows_rewards_that_a_program_has_changed() {
-        let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
-            "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
-            "max_position_embeddings":2048,"rms_norm_eps":1e-5}"#;
-        let model = crate::ModelSpec::from_hf_config(config).unwrap();
-        let mut changed = recipe("task: grpo\nrewards: [json, {regex: a, name: b}]");
-        let crate::recipe::Objective::Online(online) = &mut changed.objective else { panic!() };
-        online.rewards.remove(0);
-        online.rewards[0].weight = 3.0;
-        let fitted = changed.fit_model(&model).unwrap();
-        let found = fitted.reward_scorers().iter().map(|it| (it.name.as_str(), it.weight));
-        assert_eq!(Vec::from_iter(found), [("b", 3.0)]);
-    }
 }
