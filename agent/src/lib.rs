@@ -11,7 +11,7 @@
 //! ```
 //!
 //! [`run`] runs an agent, or one for each GPU of a workstation, [`run_child`] a trainer, and
-//! [`train_locally_with`] a trainer without an agent. The command line calls all three from one
+//! [`local::train_locally`] a trainer without an agent. The command line calls all three from one
 //! binary. [`confine`] applies a trainer's resource limits to any other command.
 
 pub mod allocation;
@@ -62,7 +62,6 @@ pub use error::AgentError;
 pub use fleetune_blobs::{AtomicFile, create_private};
 pub use fleetune_train::host_memory::total as host_memory;
 pub use gpu_choice::{GpuChoice, GpuChoiceError, GpuSelection, VISIBLE_DEVICES};
-pub use local::train_locally_with;
 pub use owner::OwnerPolicy;
 pub use preflight::preflight_here;
 pub use probe::{DeviceChoice, GpuSettings};

@@ -21,26 +21,12 @@ use crate::runner::{Launch, Process, RewardSetup, TrainerOutcome, finish_as};
 /// child.
 ///
 /// The programs of rewards and tools run in `reward_folder`. The recipe is the caller's own, so they
-/// need no permission.
+/// need no permission. Its judges ask `models`. With `is_log_shown`, an error does not repeat what a
+/// program has printed to the log.
 ///
 /// # Errors
 /// The child cannot be started or waited for.
-pub async fn train_locally_with(
-    program: &Path,
-    order: TrainOrder,
-    reward_folder: &Path,
-    stop: impl Future<Output = ()>,
-    on_event: &mut dyn FnMut(TrainerEvent),
-) -> std::io::Result<TrainerOutcome> {
-    train_with_models(program, order, reward_folder, None, false, stop, on_event).await
-}
-
-/// Trains as [`train_locally_with`] does, and lets the recipe's judges ask `models`.
-/// With `is_log_shown`, an error does not repeat what a program has printed to the log.
-///
-/// # Errors
-/// The child cannot be started or waited for.
-pub async fn train_with_models(
+pub async fn train_locally(
     program: &Path,
     order: TrainOrder,
     reward_folder: &Path,

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::folder::DataFolder;
 use crate::membership::{connect, connect_by, stored_credentials};
 use crate::probe::Probe;
-use crate::probe::settings::device_of;
 use crate::{AgentError, Settings};
 
 const FILE: &str = "roster.json";
@@ -36,19 +35,6 @@ pub struct Roster {
     kept_numbering: Option<String>,
 }
 
-/// Returns whether the agents of `roster` are known to leave the GPU's CUDA driver alone.
-#[must_use]
-pub fn computes_on_cpu(roster: &Roster) -> bool {
-    roster.device == Some(Device::Cpu)
-}
-
-/// Returns whether the numbers in `visible`, a value of `CUDA_VISIBLE_DEVICES`, count as NVML's for
-/// the agents of `roster`.
-#[must_use]
-pub fn keeps_numbering(roster: &Roster, visible: &str) -> bool {
-    roster.device.is_none() || roster.kept_numbering.as_deref() == Some(visible)
-}
-
 impl Roster {
     pub(crate) fn of<'a>(
         settings: &Settings,
@@ -68,7 +54,7 @@ impl Roster {
             address: settings.join.clone(),
             agents,
             banned_kernels,
-            device: Some(device_of(&settings.gpu)),
+            device: Some(settings.gpu.computing_device()),
             kept_numbering,
         }
     }
@@ -80,7 +66,7 @@ impl Roster {
         visible: Option<String>,
     ) -> Result<Option<String>, AgentError> {
         let Some(visible) = visible else { return Ok(None) };
-        let is_kept = Self::read(folder)?.is_some_and(|last| keeps_numbering(&last, &visible));
+        let is_kept = Self::read(folder)?.is_some_and(|last| last.keeps_numbering(&visible));
         Ok(is_kept.then_some(visible))
     }
 
@@ -186,6 +172,19 @@ impl Roster {
             Ok((agent.clone(), connect(&self.address, credentials, folder)?))
         };
         named.map(client).collect()
+    }
+
+    /// Returns whether the agents of `roster` are known to leave the GPU's CUDA driver alone.
+    #[must_use]
+    pub fn computes_on_cpu(&self) -> bool {
+        self.device == Some(Device::Cpu)
+    }
+
+    /// Returns whether the numbers in `visible`, a value of `CUDA_VISIBLE_DEVICES`, count as NVML's for
+    /// the agents of `roster`.
+    #[must_use]
+    pub fn keeps_numbering(&self, visible: &str) -> bool {
+        self.device.is_none() || self.kept_numbering.as_deref() == Some(visible)
     }
 }
 

@@ -17,7 +17,6 @@ use crate::folder::DataFolder;
 use crate::gpu_choice::{GpuChoice, GpuSelection, VISIBLE_DEVICES, as_cuda_counts, cuda_gpus};
 use crate::membership::has_joined;
 use crate::owner::HostPressure;
-use crate::probe::settings::device_of;
 use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
 use crate::roster::Roster;
 use crate::session::{self, Member};
@@ -57,8 +56,8 @@ pub async fn run_in(
     let explain = |error| with_remedy(error, &settings);
     let host_pressure = HostPressure::default();
     let Some(selection) = &settings.workstation else {
-        let probe = Probe::open_caching(&settings.gpu, &settings.program, Some(&compiled))
-            .map_err(explain)?;
+        let probe =
+            Probe::open(&settings.gpu, &settings.program, Some(&compiled)).map_err(explain)?;
         Roster::of(&settings, kept, [(&settings, &probe)]).write(root.root())?;
         let member = Member {
             settings,
@@ -105,7 +104,7 @@ pub async fn run_in(
 /// driver.
 fn with_remedy(error: ProbeError, settings: &Settings) -> ProbeError {
     if matches!(error, ProbeError::NoDriver { .. } | ProbeError::Nvml(_))
-        && device_of(&settings.gpu) == Device::Cuda
+        && settings.gpu.computing_device() == Device::Cuda
         && let Err(why) = cuda_gpus(&settings.program)
     {
         return ProbeError::Unusable { name: settings.gpu.gpu.to_string(), why };
@@ -158,7 +157,7 @@ fn probes(
         (GpuSelection::All, Some(list)) => {
             let list = list.to_string_lossy();
             let entries = GpuChoice::visible(&list);
-            if device_of(&settings.gpu) == Device::Cuda {
+            if settings.gpu.computing_device() == Device::Cuda {
                 of_entries = meant_gpus(settings, &entries)
                     .map_err(|why| ProbeError::Unusable { name: list.to_string(), why })?;
             }
@@ -175,7 +174,7 @@ fn probes(
         };
         let gpu = GpuSettings { gpu, ..settings.gpu.clone() };
         let is_taken = |uuid| opened.iter().any(|(_, other)| other.gpu_uuid() == Some(uuid));
-        match Probe::open_caching(&meant, &settings.program, Some(compiled)) {
+        match Probe::open(&meant, &settings.program, Some(compiled)) {
             Ok(probe) if probe.gpu_uuid().is_some_and(is_taken) => {
                 return Err(ProbeError::NamedTwice(gpu.gpu));
             }

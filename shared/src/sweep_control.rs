@@ -95,12 +95,7 @@ impl TrialGap {
 
 impl TrialLosses {
     /// Decides how many trials are lost, from the gap of each. A sweep with any is no success.
-    #[must_use]
-    pub fn of(sweep: &SweepView, gaps: &[Option<TrialGap>]) -> Self {
-        Self::with_checkpoints(sweep, gaps, |_| true)
-    }
-
-    /// Does the same, and proposes `job resume` only for a job that `has_checkpoint`.
+    /// Proposes `job resume` only for a job that `has_checkpoint`.
     #[must_use]
     pub fn with_checkpoints(
         sweep: &SweepView,

@@ -40,7 +40,6 @@ use tracing::{info, warn};
 use crate::compile_cache::CompileCache;
 use attribution::Attribution;
 use nvml::NvmlDevice;
-use settings::device_of;
 pub use settings::{DeviceChoice, GpuSettings};
 use snapshot::sanitize;
 pub use snapshot::{ForeignProcess, GpuSnapshot};
@@ -163,17 +162,12 @@ pub struct Probe {
 
 impl Probe {
     /// Finds the GPU described by `settings`. Trainers, which are processes of `program`, compute on
-    /// it if it passes a check.
+    /// it if it passes a check. The check leaves the kernels that the driver compiles in `compiled`.
     ///
     /// # Errors
     /// No driver and no declared GPU, a choice that this machine does not support, or a GPU that
     /// fails the check.
-    pub fn open(settings: &GpuSettings, program: &Path) -> Result<Self, ProbeError> {
-        Self::open_caching(settings, program, None)
-    }
-
-    /// Like [`Probe::open`]. The check leaves the kernels that the driver compiles in `compiled`.
-    pub(crate) fn open_caching(
+    pub(crate) fn open(
         settings: &GpuSettings,
         program: &Path,
         compiled: Option<&CompileCache>,
@@ -212,17 +206,17 @@ impl Probe {
         Ok(probe)
     }
 
-    /// Finds the GPU as [`Probe::open`], with the management library at the path `library`. `check`
+    /// Finds the GPU as `open` does, with the management library at the path `library`. `check`
     /// checks the GPU with a UUID, or returns an error message.
     ///
     /// # Errors
-    /// As [`Probe::open`].
+    /// As `open`.
     pub fn open_with(
         settings: &GpuSettings,
         library: Option<&OsStr>,
         check: impl Fn(Option<&str>) -> Result<(), String>,
     ) -> Result<Self, ProbeError> {
-        let device = device_of(settings);
+        let device = settings.computing_device();
         let probe = match settings.vram {
             Some(vram) if device == Device::Cuda => {
                 let cuda_name = Some(cuda_name(settings, library)?);

@@ -33,11 +33,13 @@ pub struct GpuSettings {
     pub labels: BTreeSet<String>,
 }
 
-/// Returns the device on which an agent with these settings computes.
-#[must_use]
-pub fn device_of(settings: &GpuSettings) -> Device {
-    match (settings.device, settings.vram) {
-        (DeviceChoice::Cpu, _) | (DeviceChoice::Auto, Some(_)) => Device::Cpu,
-        (DeviceChoice::Cuda, _) | (DeviceChoice::Auto, None) => Device::Cuda,
+impl GpuSettings {
+    /// Returns the device on which an agent with these settings computes.
+    #[must_use]
+    pub fn computing_device(&self) -> Device {
+        match (self.device, self.vram) {
+            (DeviceChoice::Cpu, _) | (DeviceChoice::Auto, Some(_)) => Device::Cpu,
+            (DeviceChoice::Cuda, _) | (DeviceChoice::Auto, None) => Device::Cuda,
+        }
     }
 }

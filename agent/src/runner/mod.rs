@@ -40,7 +40,6 @@ use std::time::{Duration, Instant};
 
 use fleetune_compute::gpu::crashes::CRASHED_KERNELS;
 use fleetune_compute::gpu::late_bans::EARLIER_BANS;
-use fleetune_estimate::host::host_floor;
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_rewards::PythonSandbox;
@@ -342,7 +341,7 @@ impl Attempt {
         let mut late = false;
         // A loop's script may be waiting for the checkpoint. Other jobs go on to their next one.
         let mut needs_checkpoints = start.spec.kind().is_scripted();
-        let floor = host_floor(&start.host_memory(self.context.device));
+        let floor = start.host_memory(self.context.device).floor();
         let mut host_lack = Box::pin(lack_at_start(floor, self.context.declared_host_memory));
         let mut is_starting = true;
         let status = loop {

@@ -55,12 +55,12 @@ pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, for_each_row};
 pub use sets::dataset::Dataset;
 pub use sets::datasets::Datasets;
 pub use sets::inspection::{Inspection, RecipeData};
-pub use sets::preview::{DataCheck, Preview, RowPreview, Segment, check_with_prompts, preview};
+pub use sets::preview::{DataCheck, Preview, RowPreview, Segment, preview};
 pub use sets::prompts::{Prompt, PromptSets, Prompts};
 pub use sets::scored::ScoredTexts;
 pub use sources::{
     ClassNames, DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted,
-    class_names, files_of, is_data_file, joined, joined_with, released_files, select, select_with,
+    class_names, files_of, is_data_file, joined, released_files, select, select_with,
     temporary_slices,
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};

@@ -16,8 +16,7 @@ pub enum RowRules {
     Third,
 }
 
-/// Order in which a chat template gets the results of tools. It is no variant of [`RowRules`], which
-/// is closed.
+/// Order in which a chat template gets the results of tools.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ResultOrder {
     /// The order of their calls, as in all new runs.
@@ -25,6 +24,37 @@ pub enum ResultOrder {
     ByCalls,
     /// The order of the row, as in release da1a9e7, unless the template takes one call at a time.
     AsGiven,
+}
+
+/// Meaning of [`RowRules`] for the readers of rows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowSettings {
+    /// Rows with only blank cells are left out.
+    pub(crate) skips_blank_rows: bool,
+    /// The start of a CSV file decides its delimiter.
+    pub(crate) detects_dialect: bool,
+    /// The content of a table decides whether quotation marks enclose its cells.
+    pub(crate) detects_quoting: bool,
+    /// Parquet's null cells stay, and its JSON values are parsed.
+    pub(crate) keeps_parquet_types: bool,
+    /// Columns of images and COCO files are read.
+    pub(crate) reads_images: bool,
+    /// Names of columns and of the keys of messages count in any spelling.
+    pub(crate) folds_names: bool,
+    /// Messages are found in the text of any file, and empty answers are not trained.
+    pub(crate) checks_cells: bool,
+    /// Nested prompts, exchanges, flags of messages and generated rows are understood.
+    pub(crate) reads_foreign_layouts: bool,
+    /// The recipe's `chat_template_kwargs` are written into each row, and not given to the template.
+    pub(crate) adds_template_arguments: bool,
+    /// Tools, reasoning, floats and the first token of an answer are fitted to the chat template.
+    pub(crate) fits_to_template: bool,
+    /// `keep_end` shortens long text before it is tokenised, and keeps the answers of a pair whole.
+    pub(crate) cuts_before_answers: bool,
+    /// `test_split_size` may hold out all rows of a prompt together.
+    pub(crate) splits_by_prompts: bool,
+    /// The token cache holds the rows.
+    pub(crate) is_cached: bool,
 }
 
 /// Columns that were not read.
@@ -38,10 +68,32 @@ const UNREAD: [&str; 6] = [
 ];
 
 impl RowRules {
-    /// Returns `false` for the first two releases. Both kept empty rows and empty answers,
-    /// took names in their exact spelling only, and found messages in text only in CSV files.
-    pub(crate) fn is_since_third(self) -> bool {
-        matches!(self, Self::Current | Self::Third)
+    /// Returns the rules and the order of each release that differ from today's, the newest first.
+    #[must_use]
+    pub fn of_releases() -> [(Self, ResultOrder); 4] {
+        [Self::Current, Self::Third, Self::Previous, Self::Legacy]
+            .map(|it| (it, ResultOrder::AsGiven))
+    }
+
+    /// Returns what these rules mean for the readers of rows.
+    pub(crate) fn settings(self) -> RowSettings {
+        let is_current = self == Self::Current;
+        let is_since_third = is_current || self == Self::Third;
+        RowSettings {
+            skips_blank_rows: is_since_third,
+            detects_dialect: is_since_third,
+            detects_quoting: is_current,
+            keeps_parquet_types: is_since_third,
+            reads_images: is_current,
+            folds_names: is_since_third,
+            checks_cells: is_since_third,
+            reads_foreign_layouts: is_current,
+            adds_template_arguments: !is_current,
+            fits_to_template: is_current,
+            cuts_before_answers: is_since_third,
+            splits_by_prompts: is_current,
+            is_cached: is_current,
+        }
     }
 
     /// Edits a row so that the parser of `format` gives the prompt of these rules.

@@ -1,8 +1,8 @@
 //! The sequence of tokens that goes from the encoder to the model, and the rules for comparing,
 //! cutting and joining it.
 //!
-//! Released types have their ids in a public `Vec`, so [`Tokens`] holds such a type instead of being
-//! its field: `Tokens<Row>`, `Tokens<MicroBatch>`, `Tokens<Prompt>` or the decoder's `Tokens<Request>`.
+//! [`Tokens`] adds images to any type that has ids, so these rules are written once for
+//! `Tokens<Row>`, `Tokens<MicroBatch>`, `Tokens<Prompt>` or the decoder's `Tokens<Request>`.
 
 use std::cmp::Ordering;
 use std::ops::{Deref, Range};
@@ -13,7 +13,7 @@ use fleetune_spec::recipe::TruncationMode;
 
 use crate::{BasicError, Result};
 
-/// Refusal of the released functions that return ids alone.
+/// Refusal of the functions that return ids alone.
 pub(crate) const IDS_LACK_IMAGES: &str =
     "this function returns token ids, which cannot hold images; leave the images out";
 

@@ -46,7 +46,7 @@ pub struct Model {
     pub(super) frequencies: Vec<Frequencies>,
     /// Whether adapters are applied, see [`Model::set_adapters`].
     pub(super) adapters: bool,
-    /// See [`set_training_products`].
+    /// See [`Self::set_training_products`].
     pub(super) training_products: Products,
     /// Position in the run that seeds dropout and NEFTune noise of backward passes; `None` disables
     /// both. Evaluation has neither.
@@ -400,22 +400,22 @@ impl Model {
         let x = self.hidden(self.active(), batch)?;
         self.head_loss(&x, &Labelled::of(batch), smoothing)
     }
-}
 
-/// Sets the products of the frozen linear layers of the text model's blocks, for all passes that compute
-/// gradients. Evaluation and decoding keep floats.
-pub fn set_training_products(model: &mut Model, products: Products) {
-    model.training_products = products;
-}
+    /// Sets the products of the frozen linear layers of the text model's blocks, for all passes that compute
+    /// gradients. Evaluation and decoding keep floats.
+    pub fn set_training_products(&mut self, products: Products) {
+        self.training_products = products;
+    }
 
-/// Returns the logits at the positions `rows` of a batch, `[rows, V]`.
-///
-/// # Errors
-/// As [`Model::logits`], and if an image cannot be computed.
-pub fn logits_at(model: &Model, batch: &TokenBatch, rows: &[u32]) -> Result<Tensor> {
-    model.check(batch)?;
-    let x = model.hidden(model.active(), batch)?;
-    model.head_logits(model.active(), &model.ops.gather(&x, rows)?)
+    /// Returns the logits at the positions `rows` of a batch, `[rows, V]`.
+    ///
+    /// # Errors
+    /// As [`Model::logits`], and if an image cannot be computed.
+    pub fn logits_at(&self, batch: &TokenBatch, rows: &[u32]) -> Result<Tensor> {
+        self.check(batch)?;
+        let x = self.hidden(self.active(), batch)?;
+        self.head_logits(self.active(), &self.ops.gather(&x, rows)?)
+    }
 }
 
 /// Checks the layout of a batch, and that its tokens are among the first `vocab`.

@@ -2,7 +2,6 @@
 
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{Conversation, PromptEnd, Question, ReplyStart};
-use fleetune_model::generate::codec::prompt_tokens;
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;
@@ -62,7 +61,7 @@ pub(crate) fn chat_prompt(
         }
         _ => {}
     }
-    let ids = prompt_tokens(text, question.clone(), Some(chat.end)).map_err(|error| {
+    let ids = text.prompt(question.clone(), Some(chat.end)).map_err(|error| {
         let error = ApiError::of_engine(field, error);
         // An adapter may share the template of another one, whose name must not show.
         let templates = tokenizer.chat_template().into_iter().chain(tokenizer.tool_template());

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_data::tokens::Tokens;
-use fleetune_model::decode::decoder::submit;
 use fleetune_model::decode::{Decoder, End, Event, Owner, Request, SequenceId, Stats, Token};
 use fleetune_model::{EngineError, Model};
 use parking_lot::Mutex;
@@ -231,7 +230,7 @@ impl Worker {
                 _adapter: adapter.clone(),
                 times: Times { arrived, started: None, tokens: None },
             };
-            match submit(&mut self.decoder, Some(owner), &self.model, request) {
+            match self.decoder.submit_for(Some(owner), &self.model, request) {
                 Ok(id) => drop(self.sequences.insert(id, sequence)),
                 Err(error) => sequence.send(Event::Failed(error), None),
             }

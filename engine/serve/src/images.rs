@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::tokens::Tokens;
 use fleetune_estimate::tower::tower_inference_bytes;
 use fleetune_images::loss::Loss;
@@ -60,7 +59,7 @@ pub(crate) fn tower_bytes(
     if tokens == 0 {
         return Ok(None);
     }
-    let vision = vision_of(codec.text.format()).map_err(ApiError::internal)?;
+    let vision = codec.text.format().vision().map_err(ApiError::internal)?;
     let bytes = |tokens| tower_inference_bytes(model, &vision, tokens, how, device).0;
     Ok(Some(TowerBytes { loaded: bytes(1), running: bytes(tokens) }))
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{ChatTemplate, Function, Markup, PromptEnd, Question, ReplyStart};
 use fleetune_model::decode::{Request, ResidentAdapter, Sampling};
-use fleetune_model::generate::codec::encoder_of;
 use fleetune_model::{Model, WholeRewardModel};
 use fleetune_spec::DecodeLimits;
 use fleetune_spec::recipe::TruncationMode;
@@ -195,7 +194,7 @@ impl Tokenised {
             return Ok(());
         }
         let why = "the model has no EOS token to end a text; set `add_special_tokens` to false";
-        let ended = encoder_of(&codec.text).end_plain_text(&mut self.tokens);
+        let ended = codec.text.encoder().end_plain_text(&mut self.tokens);
         ended.map_err(|_| ApiError::invalid("input", why))
     }
 }

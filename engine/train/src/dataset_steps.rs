@@ -7,10 +7,7 @@ use std::time::{Duration, Instant};
 use fleetune_compute::memory;
 use fleetune_compute::ops::int8::Products;
 use fleetune_data::batch::TokenBatch;
-use fleetune_data::steps::loader::{
-    image_batch, longest_batch, next_batches, share_prompts, trial_batch,
-};
-use fleetune_data::steps::prefetch::{TokenStep, prefetched_step};
+use fleetune_data::steps::prefetch::TokenStep;
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
@@ -95,22 +92,22 @@ impl<'a> DatasetSteps<'a> {
         }
         let mut loader = loader(recipe, batching, &data.train).with_sub_batches(piece);
         let shares_prompts =
-            sharing.training.map_or(Ok(false), |tokens| share_prompts(&mut loader, tokens))?;
+            sharing.training.map_or(Ok(false), |tokens| loader.share_prompts(tokens))?;
         let steps_total = loader.steps_total(recipe.duration);
         let last_step = pause_step(order, steps_total).unwrap_or(steps_total);
         let tries_passes = trial_pass::is_worthwhile(order, last_step);
         let trial = match resumed {
-            _ if checks_gpu => Some(longest_batch(&loader)?),
-            None if tries_passes => trial_batch(&loader)?,
+            _ if checks_gpu => Some(loader.longest_batch()?),
+            None if tries_passes => loader.trial_batch()?,
             _ => None,
         };
         let image_trial =
-            if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
+            if checks_gpu || resumed.is_none() { loader.image_batch()? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
         let borrowed = |batch: &TokenBatch| batch.tokens() - batch.tokens_computed();
         let prefix_trial = match &trial {
             Some(longest) if checks_gpu && shares_prompts && borrowed(longest) == 0 => {
-                next_batches(&mut loader.clone())?.into_iter().max_by_key(borrowed)
+                loader.clone().next_batches()?.into_iter().max_by_key(borrowed)
             }
             _ => None,
         };
@@ -170,7 +167,7 @@ impl<'a> DatasetSteps<'a> {
             if runner.pending_references() == 0 {
                 break;
             }
-            for batch in next_batches(&mut ahead)? {
+            for batch in ahead.next_batches()? {
                 Halt::if_requested(observer)?;
                 let before = runner.pending_references();
                 runner.keep_reference(model, &batch, Weights::Initial)?;
@@ -321,7 +318,7 @@ impl StepSource for DatasetSteps<'_> {
         observer: &mut dyn Observer,
     ) -> Result<Step, Halt> {
         let step = state.step + 1;
-        let TokenStep { batches, cursor, epochs_done } = prefetched_step(&mut self.prefetcher)?;
+        let TokenStep { batches, cursor, epochs_done } = self.prefetcher.next_step()?;
         let supervised: usize = batches.iter().map(|batch| batch.supervised()).sum();
         if supervised == 0 {
             return Err(Halt::Error(EngineError::input(format!(

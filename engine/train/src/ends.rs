@@ -6,7 +6,6 @@
 
 use std::path::Path;
 
-use fleetune_data::sets::prompts::prompt_at;
 use fleetune_data::{Boundaries, Dataset, Prompts, Tokenizer};
 use fleetune_model::missing_stop_tokens;
 use fleetune_shared::recipe::{Method, Objective};
@@ -84,7 +83,7 @@ impl Ends {
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
     ) -> Result<Self> {
-        let (Some(tokenizer), true) = (tokenizer, prompt_at(prompts, 0)?.prompt.is_array()) else {
+        let (Some(tokenizer), true) = (tokenizer, prompts.get(0)?.prompt.is_array()) else {
             return Ok(Self::default());
         };
         let turn_end = Boundaries::of(tokenizer, spec).turn_end;

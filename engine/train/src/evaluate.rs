@@ -2,7 +2,6 @@
 
 use fleetune_compute::memory;
 use fleetune_data::batch::TokenBatch;
-use fleetune_data::steps::loader::{image_batch, longest_batch, next_batches, share_prompts};
 use fleetune_data::{Dataset, Loader};
 use fleetune_model::Model;
 use fleetune_shared::recipe::metric::selects_by_tasks;
@@ -79,14 +78,14 @@ impl<'a> Evaluator<'a> {
         let data = rows;
         let mut rows = Loader::new(data, batching, Sampling::Sequential, 0).with_sub_batches(piece);
         if let Some(tokens) = shared_tokens {
-            share_prompts(&mut rows, tokens)?;
+            rows.share_prompts(tokens)?;
         }
         Ok(Self { data, rows, objective_runner })
     }
 
     /// Returns the largest micro-batch of an evaluation, and any that has more of images.
     pub(super) fn largest(&self) -> Result<Vec<TokenBatch>> {
-        Ok(std::iter::once(longest_batch(&self.rows)?).chain(image_batch(&self.rows)?).collect())
+        Ok(std::iter::once(self.rows.longest_batch()?).chain(self.rows.image_batch()?).collect())
     }
 
     /// Keeps the references of all rows. The model must have its initial weights.
@@ -96,7 +95,7 @@ impl<'a> Evaluator<'a> {
         observer: &dyn Observer,
     ) -> Result<(), Halt> {
         for _ in 0..self.rows.steps_per_epoch() {
-            for batch in next_batches(&mut self.rows)? {
+            for batch in self.rows.next_batches()? {
                 self.objective_runner.keep_reference(model, &batch, Weights::Initial)?;
                 memory::check()?;
                 Halt::if_requested(observer)?;
@@ -116,7 +115,7 @@ impl<'a> Evaluator<'a> {
         let (mut passes, mut rows) = (CacheKey::default(), self.rows.clone());
         passes.add((&recipe.objective, self.data.hash()));
         for _ in 0..rows.steps_per_epoch() {
-            next_batches(&mut rows)?.iter().for_each(|batch| passes.add_batch(batch));
+            rows.next_batches()?.iter().for_each(|batch| passes.add_batch(batch));
         }
         let entry = cache.metrics(passes);
         if let Some(metrics) = entry.read_metrics() {
@@ -143,7 +142,7 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Metrics, Halt> {
         let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
         for _ in 0..self.rows.steps_per_epoch() {
-            for batch in next_batches(&mut self.rows)? {
+            for batch in self.rows.next_batches()? {
                 let found = self.objective_runner.measure(model, &batch, weights)?;
                 loss += found.loss;
                 metrics.merge(found.metrics);

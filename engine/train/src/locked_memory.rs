@@ -2,7 +2,6 @@
 
 use fleetune_compute::gpu::driver::is_refused_lock;
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::host::{host_headroom, host_peak};
 use fleetune_shared::ByteSize;
 use fleetune_system::memory::available_memory;
 
@@ -31,8 +30,8 @@ pub(crate) fn lockable_beside(host: &HostMemory) -> Result<ByteSize> {
     // A run that locked nothing so far then has a reserve to leave too.
     let mut with_more = *host;
     with_more.embedding.0 += 1;
-    let available = host_memory::available(host_headroom(&with_more))?.unwrap_or_default();
-    Ok(ByteSize(available.0.saturating_sub(host_peak(host).0)))
+    let available = host_memory::available(with_more.headroom())?.unwrap_or_default();
+    Ok(ByteSize(available.0.saturating_sub(host.peak().0)))
 }
 
 /// Checks that this machine has the memory that a run would lock, beside its process and its owner's reserve.
@@ -46,8 +45,8 @@ pub fn require_host_memory(host: &HostMemory) -> Result<()> {
 
 /// Describes `host`, if this machine does not have it.
 pub(crate) fn lack_of_host_memory(host: &HostMemory) -> Result<Option<String>> {
-    let headroom = host_headroom(host);
-    let found = host_memory::available(headroom)?.filter(|found| *found < host_peak(host));
+    let headroom = host.headroom();
+    let found = host_memory::available(headroom)?.filter(|found| *found < host.peak());
     Ok(found.map(|found| {
         let (beside, more) = match host_memory::declared() {
             Ok(Some(declared)) if declared == found => {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, Cuda, F32Cpu};
 use fleetune_compute::tensor::{DType, Device};
-use fleetune_data::sets::dataset::trains_first_prediction;
 use fleetune_data::{Dataset, ModelFormat};
 use fleetune_model::Model;
 use fleetune_model::input_gradient::input_gradient;
@@ -67,7 +66,7 @@ impl Comparison {
         cache: Option<&ResultCache>,
     ) -> Result<Metrics> {
         let prompt = match (self, data) {
-            (Self::Int8, Some(rows)) if !trains_first_prediction(rows)? => INT8_PROMPT_TOKENS,
+            (Self::Int8, Some(rows)) if !rows.trains_first_prediction()? => INT8_PROMPT_TOKENS,
             _ => 0,
         };
         let entry = cache.map(|cache| {

@@ -3,7 +3,6 @@
 use std::fmt::Display;
 
 use fleetune_analysis::scores::BleuTokenizer;
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
@@ -50,7 +49,7 @@ impl<'a> ReferenceSurvey<'a> {
     pub(crate) fn add_prompts(&mut self, prompts: &Prompts, noun: &str) -> Result<()> {
         for i in 0..prompts.len() {
             let place = format!("{noun} {}", i + 1);
-            self.add(&prompt_at(prompts, i)?.columns, &expected_at(prompts, i)?, &place)?;
+            self.add(&prompts.get(i)?.columns, &prompts.expected_at(i)?, &place)?;
         }
         Ok(())
     }

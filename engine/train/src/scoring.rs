@@ -8,7 +8,6 @@ use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
 use fleetune_rewards::text_scores::text_scores;
-use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::recipe::TruncationMode;
 use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::{BasicError, Notice, RewardInput, RewardRequest, Scores};
@@ -93,7 +92,7 @@ impl Panel {
                 }
                 ScorerKind::Encoder(_) => self.encoders[&scorer.name].scores(input, observer)?,
                 ScorerKind::Environment => {
-                    input.answers.iter().map(|it| episode_of_input(it)?.reward).collect()
+                    input.answers.iter().map(|it| it.episode()?.reward).collect()
                 }
                 ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(scorer, observer)?,
             };
@@ -190,7 +189,7 @@ pub(crate) fn model_row(
     answer: &RewardInput,
     max_length: usize,
 ) -> Result<TokenRow> {
-    let prompt = match episode_of_input(answer) {
+    let prompt = match answer.episode() {
         Some(episode) => episode.observed(asked.clone()),
         None => asked.clone(),
     };

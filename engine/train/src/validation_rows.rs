@@ -6,7 +6,6 @@ use std::path::Path;
 
 use fleetune_data::Dataset;
 use fleetune_data::rows::options::FileOptions;
-use fleetune_data::sets::dataset::file_positions;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
@@ -19,7 +18,7 @@ pub(crate) struct ValidationRows(String);
 
 impl ValidationRows {
     pub(crate) fn of(recipe: &Recipe, rows: &Dataset) -> Self {
-        let positions = file_positions(rows);
+        let positions = rows.file_positions();
         let bytes = Vec::from_iter(positions.iter().flat_map(|row| row.to_le_bytes()));
         let split = match recipe.data.held_out {
             HeldOut::Sets(_) => json!(recipe.keys().eval_dataset_split),

@@ -242,27 +242,9 @@ pub struct Answers {
     pub(crate) estimates: Vec<OnceLock<Estimate>>,
 }
 
-/// Returns about how much memory `answers` take.
-pub fn index_bytes(answers: &Answers) -> usize {
-    size_of_val(&*answers.rows) + answers.columns.iter().map(Column::bytes).sum::<usize>()
-}
-
-/// Returns the numbers of the rows that a stop text or the token limit has spoiled.
-pub fn spoiled_rows(answers: &Answers) -> SpoiledRows {
-    answers.spoiled
-}
-
 /// Returns the sums over the answers that were generated with tools.
 pub fn tool_counts(answers: &Answers) -> ToolCounts {
     answers.tools
-}
-
-/// Returns the metrics of the scorers and those of the rewards, without their intervals. One that
-/// scored no row is left out.
-pub fn scored_values(answers: &Answers) -> [Vec<(String, f64)>; 2] {
-    let (of_scorers, of_rewards) = answers.columns.split_at(answers.scorers);
-    let named = |it: &Column| Some((it.name.clone(), it.value()?));
-    [of_scorers, of_rewards].map(|columns| columns.iter().filter_map(named).collect())
 }
 
 impl Answers {
@@ -355,6 +337,24 @@ impl Answers {
             *taken += 1;
             Some((row, *partner))
         })
+    }
+
+    /// Returns about how much memory `answers` take.
+    pub fn index_bytes(&self) -> usize {
+        size_of_val(&*self.rows) + self.columns.iter().map(Column::bytes).sum::<usize>()
+    }
+
+    /// Returns the numbers of the rows that a stop text or the token limit has spoiled.
+    pub fn spoiled_rows(&self) -> SpoiledRows {
+        self.spoiled
+    }
+
+    /// Returns the metrics of the scorers and those of the rewards, without their intervals. One that
+    /// scored no row is left out.
+    pub fn scored_values(&self) -> [Vec<(String, f64)>; 2] {
+        let (of_scorers, of_rewards) = self.columns.split_at(self.scorers);
+        let named = |it: &Column| Some((it.name.clone(), it.value()?));
+        [of_scorers, of_rewards].map(|columns| columns.iter().filter_map(named).collect())
     }
 }
 

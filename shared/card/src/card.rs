@@ -81,67 +81,11 @@ pub(crate) struct Trial {
     pub(crate) keys: Vec<String>,
 }
 
-/// Adds the stage that made `content`, after its own earlier stages. A card that tells of no
-/// training or merge is no stage. Beyond the limit, the oldest stages are dropped.
-pub fn add_stage(card: &mut ModelCard, content: &Content, mut made: ModelCard) {
-    if content.is_empty() || !made.is_stage() {
-        return;
-    }
-    let earlier = std::mem::take(&mut made.stages);
-    for stage in earlier.into_iter().chain([Stage { content: content.clone(), card: made }]) {
-        if card.stages.iter().all(|known| known.content != stage.content) {
-            card.stages.push(stage);
-        }
-    }
-    let excess = card.stages.len().saturating_sub(STAGES_MAX);
-    card.stages.drain(..excess);
-}
-
-/// Returns the model that a result was made from, or all of a merge of models.
-#[must_use]
-pub fn bases_of(card: &ModelCard) -> &[Source] {
-    &card.bases
-}
-
-/// Returns the warnings of the check of a result.
-#[must_use]
-pub fn warnings_on(card: &ModelCard) -> &[String] {
-    &card.warnings
-}
-
-/// Records the warnings of the check of a result.
-pub fn set_warnings(card: &mut ModelCard, warnings: Vec<String>) {
-    card.warnings = warnings;
-}
-
-/// Records the number of rows that a result was trained on, unless the run counted none.
-pub fn set_rows(card: &mut ModelCard, rows: u64) {
-    card.rows = (rows > 0).then_some(rows);
-}
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HashedFile {
     pub(crate) role: String,
     pub(crate) name: String,
     pub(crate) hash: BlobHash,
-}
-
-/// Returns the metric and the direction by which the training on a card chose its weights.
-///
-/// # Errors
-/// If this version does not understand the keys that decide them.
-pub fn ranking_on(card: &ModelCard) -> Result<Ranking, RecipeError> {
-    let of_ranking = [
-        "task",
-        "rewards",
-        "environment_factory",
-        "scorers",
-        "metric_for_best_model",
-        "greater_is_better",
-    ];
-    let mut keys = card.recipe.clone();
-    keys.retain(|key, _| of_ranking.contains(&key.as_str()));
-    Ok(RecipeKeys::from_value(keys.into())?.requested_ranking())
 }
 
 /// Scores on one set of rows.
@@ -177,7 +121,7 @@ impl Evaluation {
     pub(crate) fn sorted(&self, card: &ModelCard) -> Vec<(&String, &f64)> {
         let main = if self.is_of_training() {
             // The scores of a later version's recipe are shown too.
-            ranking_on(card).ok().map(|it| MainScore::of_training(&it.metric))
+            card.ranking().ok().map(|it| MainScore::of_training(&it.metric))
         } else {
             self.main.clone()
         };
@@ -334,5 +278,61 @@ impl ModelCard {
 
     pub(crate) fn adds_tokens(&self) -> bool {
         ["add_tokens", "add_special_tokens"].iter().any(|key| self.recipe.contains_key(*key))
+    }
+
+    /// Adds the stage that made `content`, after its own earlier stages. A card that tells of no
+    /// training or merge is no stage. Beyond the limit, the oldest stages are dropped.
+    pub fn add_stage(&mut self, content: &Content, mut made: Self) {
+        if content.is_empty() || !made.is_stage() {
+            return;
+        }
+        let earlier = std::mem::take(&mut made.stages);
+        for stage in earlier.into_iter().chain([Stage { content: content.clone(), card: made }]) {
+            if self.stages.iter().all(|known| known.content != stage.content) {
+                self.stages.push(stage);
+            }
+        }
+        let excess = self.stages.len().saturating_sub(STAGES_MAX);
+        self.stages.drain(..excess);
+    }
+
+    /// Returns the model that a result was made from, or all of a merge of models.
+    #[must_use]
+    pub fn bases(&self) -> &[Source] {
+        &self.bases
+    }
+
+    /// Returns the warnings of the check of a result.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Records the warnings of the check of a result.
+    pub fn set_warnings(&mut self, warnings: Vec<String>) {
+        self.warnings = warnings;
+    }
+
+    /// Records the number of rows that a result was trained on, unless the run counted none.
+    pub fn set_rows(&mut self, rows: u64) {
+        self.rows = (rows > 0).then_some(rows);
+    }
+
+    /// Returns the metric and the direction by which the training on a card chose its weights.
+    ///
+    /// # Errors
+    /// If this version does not understand the keys that decide them.
+    pub fn ranking(&self) -> Result<Ranking, RecipeError> {
+        let of_ranking = [
+            "task",
+            "rewards",
+            "environment_factory",
+            "scorers",
+            "metric_for_best_model",
+            "greater_is_better",
+        ];
+        let mut keys = self.recipe.clone();
+        keys.retain(|key, _| of_ranking.contains(&key.as_str()));
+        Ok(RecipeKeys::from_value(keys.into())?.requested_ranking())
     }
 }

@@ -18,8 +18,8 @@ use fleetune_shared::{
 };
 
 use crate::card::{
-    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, add_stage, marks_in,
-    set_rows, wanted_files,
+    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, marks_in,
+    wanted_files,
 };
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
@@ -99,7 +99,7 @@ impl UsedResult {
             && !content.is_empty()
             && let Some(card) = jobs.registered(Vec::from_iter(content.clone())).await?
         {
-            add_stage(&mut chain, content, card);
+            chain.add_stage(content, card);
         }
         Ok(chain.stages)
     }
@@ -334,7 +334,7 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
         keys: job.sweep_keys.keys().cloned().collect(),
     });
     if let Some(summary) = &job.summary {
-        set_rows(&mut card, summary.rows);
+        card.set_rows(summary.rows);
         if kind.makes_rows() {
             card.generated.clone_from(&summary.results);
             card.generated.retain(|_, value| value.is_finite());

@@ -6,7 +6,7 @@ use fleetune_shared::{BlobHash, InputRole};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::card::{HashedFile, ModelCard, add_stage};
+use crate::card::{HashedFile, ModelCard};
 use crate::reference::{Link, Reference};
 use crate::source::{Source, is_weights};
 
@@ -64,7 +64,7 @@ impl ModelCard {
         };
         card.links = parents.iter().map(Parent::link).collect();
         if let Some(first) = card.links.iter().find(|it| it.role == InputRole::Adapter).cloned() {
-            add_stage(&mut card, &first.content, adapter);
+            card.add_stage(&first.content, adapter);
         }
         if card.bases.is_empty() {
             card.bases.extend(models.iter().map(|parent| Source::path(&parent.path)));

@@ -68,7 +68,6 @@ mod tests {
     use fleetune_shared::{ArtifactFile, ByteSize, Input, Recipe};
 
     use super::*;
-    use crate::card::add_stage;
 
     #[test]
     fn a_version_keeps_weights_and_formats_but_no_rows_or_reports() {
@@ -101,7 +100,7 @@ mod tests {
         let first = card("", &inputs);
         inputs.push(input(InputRole::Adapter, "adapter_model.safetensors", earlier));
         let mut second = card("init_adapter: first", &inputs);
-        add_stage(&mut second, &[earlier].into(), first);
+        second.add_stage(&[earlier].into(), first);
 
         let public = without_other_hashes(second, &[base].into());
         let all = format!("{} {}", serde_json::json!(public), public.markdown());

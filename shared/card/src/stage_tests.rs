@@ -14,7 +14,7 @@ use fleetune_shared::{
 use serde_json::{Value, json};
 
 use crate::ModelCard;
-use crate::card::{STAGES_MAX, add_stage};
+use crate::card::STAGES_MAX;
 use crate::job::{JobSource, job_card};
 
 const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
@@ -214,7 +214,7 @@ fn local_stages_keep_different_files_of_one_name_apart() {
         &second.markdown(),
         &["`init_adapter` is `first`. The stage that made it is missing"],
     );
-    add_stage(&mut second, &[BlobHash([1; 32])].into(), first);
+    second.add_stage(&[BlobHash([1; 32])].into(), first);
     let stages = pipeline(&second.markdown());
     assert_eq!(stages["sft-1"]["recipe"]["dataset_name"], "rows.csv");
     assert_eq!(stages["sft-2"]["recipe"]["dataset_name"], "./sft-2/rows.csv");

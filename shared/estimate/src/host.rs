@@ -51,14 +51,34 @@ impl HostMemory {
         if self.locked().0 == 0 {
             return ByteSize(0);
         }
-        ByteSize(host_peak(self).0 + HOST_BYTES_MIN)
+        ByteSize(self.peak().0 + HOST_BYTES_MIN)
     }
-}
 
-/// Returns the locked memory, and the weights that a run holds beside it while it loads.
-#[must_use]
-pub fn host_peak(host: &HostMemory) -> ByteSize {
-    ByteSize(host.locked().0 + host.loading.0)
+    /// Returns the locked memory, and the weights that a run holds beside it while it loads.
+    #[must_use]
+    pub fn peak(&self) -> ByteSize {
+        ByteSize(self.locked().0 + self.loading.0)
+    }
+
+    /// Returns the part of the reserve that [`HostMemory::needed`] does not have. It counts once for a machine,
+    /// and only against all of its memory.
+    #[must_use]
+    pub fn reserve_beyond_need(&self) -> ByteSize {
+        ByteSize(host_reserve(self).0.saturating_sub(RESERVE_BYTES))
+    }
+
+    /// Returns the memory that must be available beside the peak of a run: for its process and for the reserve.
+    #[must_use]
+    pub fn headroom(&self) -> ByteSize {
+        ByteSize(self.needed().0.saturating_sub(self.peak().0) + self.reserve_beyond_need().0)
+    }
+
+    /// Returns the available memory below which a job gives way. The owner then has the other half of the
+    /// reserve while the job writes its checkpoint.
+    #[must_use]
+    pub fn floor(&self) -> ByteSize {
+        ByteSize(host_reserve(self).0 / 2)
+    }
 }
 
 /// Returns the memory that must still be available to the machine's owner when a run has its peak.
@@ -68,26 +88,6 @@ fn host_reserve(host: &HostMemory) -> ByteSize {
         (_, 0) => ByteSize(RESERVE_BYTES),
         _ => ByteSize(STREAMING_RESERVE_BYTES),
     }
-}
-
-/// Returns the part of the reserve that [`HostMemory::needed`] does not have. It counts once for a machine,
-/// and only against all of its memory.
-#[must_use]
-pub fn host_reserve_beyond_need(host: &HostMemory) -> ByteSize {
-    ByteSize(host_reserve(host).0.saturating_sub(RESERVE_BYTES))
-}
-
-/// Returns the memory that must be available beside the peak of a run: for its process and for the reserve.
-#[must_use]
-pub fn host_headroom(host: &HostMemory) -> ByteSize {
-    ByteSize(host.needed().0.saturating_sub(host_peak(host).0) + host_reserve_beyond_need(host).0)
-}
-
-/// Returns the available memory below which a job gives way. The owner then has the other half of the
-/// reserve while the job writes its checkpoint.
-#[must_use]
-pub fn host_floor(host: &HostMemory) -> ByteSize {
-    ByteSize(host_reserve(host).0 / 2)
 }
 
 impl fmt::Display for HostMemory {
@@ -115,7 +115,12 @@ mod tests {
     #[test]
     fn the_need_and_the_floor_follow_from_the_reserve() {
         let in_mib = |host: HostMemory| {
-            let parts = [HostMemory::needed, host_reserve_beyond_need, host_headroom, host_floor];
+            let parts = [
+                HostMemory::needed,
+                HostMemory::reserve_beyond_need,
+                HostMemory::headroom,
+                HostMemory::floor,
+            ];
             parts.map(|part| part(&host).0 >> 20)
         };
         let (none, gib) = (HostMemory::default(), ByteSize(1 << 30));

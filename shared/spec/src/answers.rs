@@ -46,16 +46,12 @@ pub struct AnswerParts {
     episode: Option<Box<Episode>>,
 }
 
-/// Returns the parts of a last turn with the episode that it ends.
-#[must_use]
-pub fn with_episode(parts: AnswerParts, episode: Option<Episode>) -> AnswerParts {
-    AnswerParts { episode: episode.map(Box::new), ..parts }
-}
-
-/// Returns the episode of an answer, if its run has tools.
-#[must_use]
-pub fn episode_of_input(input: &RewardInput) -> Option<&Episode> {
-    input.parts.as_ref()?.episode.as_deref()
+impl AnswerParts {
+    /// Returns the parts of a last turn with the episode that it ends.
+    #[must_use]
+    pub fn with_episode(self, episode: Option<Episode>) -> Self {
+        Self { episode: episode.map(Box::new), ..self }
+    }
 }
 
 impl RewardInput {
@@ -100,6 +96,12 @@ impl RewardInput {
             message["tool_calls"] = self.tool_calls().into();
         }
         message
+    }
+
+    /// Returns the episode of an answer, if its run has tools.
+    #[must_use]
+    pub fn episode(&self) -> Option<&Episode> {
+        self.parts.as_ref()?.episode.as_deref()
     }
 }
 

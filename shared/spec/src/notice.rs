@@ -40,11 +40,11 @@ impl Notice {
     pub fn as_warning(&self) -> Option<&str> {
         (self.severity == Severity::Warning).then_some(&self.text)
     }
-}
 
-/// Returns a notice of the same severity, with what `reword` makes of its text.
-pub fn reworded_notice(notice: &Notice, reword: impl FnOnce(&str) -> String) -> Notice {
-    Notice { severity: notice.severity, text: reword(&notice.text) }
+    /// Returns a notice of the same severity, with what `reword` makes of its text.
+    pub fn reworded(&self, reword: impl FnOnce(&str) -> String) -> Self {
+        Self { severity: self.severity, text: reword(&self.text) }
+    }
 }
 
 impl Display for Notice {
@@ -75,8 +75,8 @@ mod tests {
     #[test]
     fn rewording_keeps_the_severity() {
         let reword = |text: &str| text.replace("/tmp/a", "warning");
-        assert_eq!(reworded_notice(&Notice::note("/tmp/a: b"), reword), Notice::note("warning: b"));
-        assert_eq!(reworded_notice(&Notice::warning("b"), reword), Notice::warning("b"));
+        assert_eq!(Notice::note("/tmp/a: b").reworded(reword), Notice::note("warning: b"));
+        assert_eq!(Notice::warning("b").reworded(reword), Notice::warning("b"));
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use fleetune_data::chat::model_format::prompting_json;
 use fleetune_data::{Boundaries, GGUF_PROMPTING, ModelFormat, Tokenizer};
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::PromptStyle;
@@ -96,7 +95,7 @@ pub(super) fn style_warning(format: &ModelFormat) -> Option<String> {
 
 /// Returns the key from which Fleetune reads how the model is asked, if it has such settings.
 pub(super) fn prompting(format: &ModelFormat) -> Option<(String, Value)> {
-    let saved = prompting_json(format).to_string();
+    let saved = format.prompting_json().to_string();
     (saved != "{}").then(|| (GGUF_PROMPTING.into(), Value::Text(saved)))
 }
 

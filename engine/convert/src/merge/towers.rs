@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::WeightFiles;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
-use fleetune_model::weights::weight_files::unused_dtype;
 use fleetune_shared::Notice;
 use fleetune_shared::vision::common_name;
 
@@ -126,5 +125,5 @@ impl TowerChanges {
 
 /// Returns the place of a tower's tensor if `base` stores it in 16 bits.
 fn half_place(base: &WeightFiles, name: &str) -> Option<Place> {
-    Some(Place::new(half_type(unused_dtype(base, name)?)?, name, 0))
+    Some(Place::new(half_type(base.unused_dtype(name)?)?, name, 0))
 }

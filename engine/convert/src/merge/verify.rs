@@ -8,7 +8,6 @@ use fleetune_data::Row;
 use fleetune_data::batch::TokenBatch;
 use fleetune_data::tokens::Tokens;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::decoder::logits_at;
 use fleetune_model::{EMBEDDING, Model, WeightFiles, reference};
 use fleetune_shared::model_spec::EMBEDDING_MODULE;
 use fleetune_shared::phase::Phase;
@@ -242,7 +241,7 @@ fn outputs(model: &Model, prompt: &Tokens) -> Result<Tensor> {
     let batch = TokenBatch::of(&[row]);
     let positions = Vec::from_iter((count - MERGE_PROMPT_TOKENS) as u32..count as u32);
     if !model.has_score_head() {
-        return logits_at(model, &batch, &positions);
+        return model.logits_at(&batch, &positions);
     }
     let scores = model.scores_at(&batch, &positions)?;
     slices::tensor(scores.into_iter().map(|score| score as f32).collect(), &[positions.len(), 1])

@@ -65,9 +65,9 @@ fn pair_by(
     others
 }
 
-/// Gives each call the first result with its id, or else the first that is left, as release da1a9e7
-/// did for templates that take one call. There must be a result for each call.
-pub(super) fn paired_as_released(calls: &[Value], mut results: Vec<Message>) -> Vec<Message> {
+/// Gives each call the first result with its id, or else the first that is left.
+/// There must be a result for each call.
+pub(super) fn paired_by_first_id(calls: &[Value], mut results: Vec<Message>) -> Vec<Message> {
     let take = |call: &Value| {
         let own = results.iter().position(|it| it.value.get("tool_call_id") == call.get("id"));
         results.remove(own.unwrap_or(0))
@@ -129,7 +129,7 @@ mod tests {
             |id| Message::read(&json!({"role": "tool", "tool_call_id": id, "content": id}));
         let results = ["c", "b", "a"].map(|id| result(id).unwrap());
         let calls = ["a", "x", "c"].map(|id| json!({"id": id}));
-        let paired = paired_as_released(&calls, results.into());
+        let paired = paired_by_first_id(&calls, results.into());
         assert_eq!(Vec::from_iter(paired.iter().filter_map(Message::content)), ["a", "c", "b"]);
     }
 }

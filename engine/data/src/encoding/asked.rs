@@ -8,7 +8,7 @@ use std::path::Path;
 use super::example::{DEFAULTS, Example};
 use super::shorten::{self, Shortener};
 use crate::chat::conversation::{Message, Role};
-use crate::chat::model_format::{ModelFormat, tools_of};
+use crate::chat::model_format::ModelFormat;
 use crate::chat::question::Question;
 use crate::chat::template::json_answer;
 use crate::class_codes::{Recoding, names_answer};
@@ -72,8 +72,7 @@ impl RowReader {
         let tokens_max = shorten::tokens_max_of(&format.prompting().layout);
         let shortener = tokens_max.map(|tokens| Shortener::new(tokenizer, tokens)).transpose()?;
         let guesses_style = reader.has_template && format.guesses_plain_prompts();
-        let parser =
-            reader.parser.with_specials_of(Some(tokenizer)).with_tools(tools_of(format))?;
+        let parser = reader.parser.with_specials_of(Some(tokenizer)).with_tools(format.tools())?;
         Ok(Self { parser, guesses_style, shortener, ..reader })
     }
 
@@ -203,27 +202,105 @@ impl RowReader {
             is_unasked,
         })
     }
-}
 
-/// Returns what the user should know about [`RowReader::question`], beside the columns that it omits.
-pub fn request_notices(
-    reader: &RowReader,
-    row: &Map<String, Value>,
-) -> Result<Vec<Notice>, String> {
-    let AskedRow { shortened_to, mut warnings, .. } = reader.read_request(row)?;
-    let note = |tokens: usize| Notice::note(format!("the prompt is shortened to {tokens} tokens"));
-    warnings.extend(shortened_to.map(note));
-    Ok(warnings)
-}
+    /// Returns what the user should know about [`RowReader::question`], beside the columns that it omits.
+    pub fn request_notices(&self, row: &Map<String, Value>) -> Result<Vec<Notice>, String> {
+        let AskedRow { shortened_to, mut warnings, .. } = self.read_request(row)?;
+        let note =
+            |tokens: usize| Notice::note(format!("the prompt is shortened to {tokens} tokens"));
+        warnings.extend(shortened_to.map(note));
+        Ok(warnings)
+    }
 
-/// Makes a reader translate the classes of the file at `path` by the names that it stores. Returns
-/// notices for the user.
-///
-/// # Errors
-/// If the file cannot be read.
-pub fn use_class_names(reader: &mut RowReader, path: &Path) -> crate::Result<Vec<Notice>> {
-    reader.parser.recoding = Recoding::of_file(path, &reader.prompting.layout)?;
-    Ok(reader.parser.recoding.notices(path))
+    /// Makes a reader translate the classes of the file at `path` by the names that it stores. Returns
+    /// notices for the user.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn use_class_names(&mut self, path: &Path) -> crate::Result<Vec<Notice>> {
+        self.parser.recoding = Recoding::of_file(path, &self.prompting.layout)?;
+        Ok(self.parser.recoding.notices(path))
+    }
+
+    /// Returns the layout of the training for which a reader reads.
+    #[must_use]
+    pub fn layout(&self) -> &RowLayout {
+        &self.prompting.layout
+    }
+
+    /// Reads a row of an evaluation. An empty cell counts as a missing column, so one table can hold
+    /// tasks of several kinds.
+    pub fn read_task(&self, written: &Map<String, Value>) -> Result<TaskRow, String> {
+        let layout = &self.prompting.layout;
+        let mut cells = written.clone();
+        fold_column_names(&mut cells)?;
+        cells.retain(|_, cell| !is_blank(cell));
+        let asked = self.read(written);
+        if asked.as_ref().ok().is_none_or(|row| has_untaught_list(row, written, layout))
+            && let Some(graded) = with_accepted_answers(self, written)
+        {
+            return Ok(graded);
+        }
+        let is_unlabelled =
+            |row: &AskedRow| row.example.as_ref().is_some_and(|it| it.left_out().is_some());
+        let is_bare = match &asked {
+            Ok(row) if self.purpose == Purpose::RewardedEvaluation && row.question.is_some() => {
+                false
+            }
+            Ok(row) if row.by_layout && is_unlabelled(row) => false,
+            _ if cells.len() == 1 => true,
+            Ok(row) => !row.by_layout,
+            Err(_) => {
+                layout.dataset_columns.is_empty()
+                    && layout.prompt_template.is_none()
+                    && !names_answer(layout)
+            }
+        };
+        let has_images =
+            || ImageColumns::of(layout).images(written).is_ok_and(|all| !all.is_empty());
+        if is_bare
+            && !has_images()
+            && let Some(text) = cells.shift_remove("text")
+        {
+            return Ok(TaskRow::Text(text, cells.keys().cloned().collect()));
+        }
+        let mut asked = Box::new(asked?);
+        if asked.is_unasked {
+            return Ok(TaskRow::Unasked);
+        }
+        let is_text = |name| cells.get(name).is_some_and(|cell| !cell.is_array());
+        // Images ask without a text.
+        let is_asked = ["question", "prompt"].into_iter().any(|name| {
+            is_text(name)
+                || (written_name(written, name).is_some()
+                    && !cells.contains_key(name)
+                    && has_images())
+        });
+        let is_learned = asked.example.as_ref().is_some_and(|it| it.left_out().is_none());
+        if cells.contains_key("choices")
+            && !cells.contains_key("answer")
+            && let Some(key) = written_name(&cells, ANSWER_KEY).map(|name| cells[name].clone())
+        {
+            cells.insert("answer".into(), key);
+            asked.unread.retain(|name| !is_spelling_of(name, ANSWER_KEY));
+        }
+        cells.retain(|name, _| Trait::Grade.applies_to(name));
+        if cells.is_empty() || (is_learned && !is_asked) {
+            return Ok(TaskRow::Asked(asked, None));
+        }
+        asked.unread.retain(|name| !Trait::Grade.applies_to(&name.to_lowercase()));
+        if let Some(answer) = cells.get_mut("answer")
+            && answer.is_object()
+        {
+            *answer = json_answer(answer.take());
+        }
+        let is_as_trained = asked.by_layout && is_learned;
+        if is_as_trained && layout.prompt_template.as_ref().is_some_and(|it| it.contains("choices"))
+        {
+            cells.shift_remove("choices");
+        }
+        Ok(TaskRow::Asked(asked, Some(Grades { cells, is_as_trained })))
+    }
 }
 
 /// Returns the `question` of a `row` as a few-shot example shows it. In a run with tools, the calls and
@@ -239,12 +316,6 @@ pub fn with_tool_turns(question: &Question, row: &Example) -> Question {
         asked.messages.extend_from_slice(turns);
     }
     shown
-}
-
-/// Returns the layout of the training for which a reader reads.
-#[must_use]
-pub fn layout_of_reader(reader: &RowReader) -> &RowLayout {
-    &reader.prompting.layout
 }
 
 /// Part of a row that an evaluation measures.
@@ -264,74 +335,6 @@ pub struct Grades {
     pub cells: Map<String, Value>,
     /// `true` if the row keeps its loss, and the answer that the layout of training gave it.
     pub is_as_trained: bool,
-}
-
-/// Reads a row of an evaluation. An empty cell counts as a missing column, so one table can hold
-/// tasks of several kinds.
-pub fn read_task(reader: &RowReader, written: &Map<String, Value>) -> Result<TaskRow, String> {
-    let layout = &reader.prompting.layout;
-    let mut cells = written.clone();
-    fold_column_names(&mut cells)?;
-    cells.retain(|_, cell| !is_blank(cell));
-    let asked = reader.read(written);
-    if asked.as_ref().ok().is_none_or(|row| has_untaught_list(row, written, layout))
-        && let Some(graded) = with_accepted_answers(reader, written)
-    {
-        return Ok(graded);
-    }
-    let is_unlabelled =
-        |row: &AskedRow| row.example.as_ref().is_some_and(|it| it.left_out().is_some());
-    let is_bare = match &asked {
-        Ok(row) if reader.purpose == Purpose::RewardedEvaluation && row.question.is_some() => false,
-        Ok(row) if row.by_layout && is_unlabelled(row) => false,
-        _ if cells.len() == 1 => true,
-        Ok(row) => !row.by_layout,
-        Err(_) => {
-            layout.dataset_columns.is_empty()
-                && layout.prompt_template.is_none()
-                && !names_answer(layout)
-        }
-    };
-    let has_images = || ImageColumns::of(layout).images(written).is_ok_and(|all| !all.is_empty());
-    if is_bare
-        && !has_images()
-        && let Some(text) = cells.shift_remove("text")
-    {
-        return Ok(TaskRow::Text(text, cells.keys().cloned().collect()));
-    }
-    let mut asked = Box::new(asked?);
-    if asked.is_unasked {
-        return Ok(TaskRow::Unasked);
-    }
-    let is_text = |name| cells.get(name).is_some_and(|cell| !cell.is_array());
-    // Images ask without a text.
-    let is_asked = ["question", "prompt"].into_iter().any(|name| {
-        is_text(name)
-            || (written_name(written, name).is_some() && !cells.contains_key(name) && has_images())
-    });
-    let is_learned = asked.example.as_ref().is_some_and(|it| it.left_out().is_none());
-    if cells.contains_key("choices")
-        && !cells.contains_key("answer")
-        && let Some(key) = written_name(&cells, ANSWER_KEY).map(|name| cells[name].clone())
-    {
-        cells.insert("answer".into(), key);
-        asked.unread.retain(|name| !is_spelling_of(name, ANSWER_KEY));
-    }
-    cells.retain(|name, _| Trait::Grade.applies_to(name));
-    if cells.is_empty() || (is_learned && !is_asked) {
-        return Ok(TaskRow::Asked(asked, None));
-    }
-    asked.unread.retain(|name| !Trait::Grade.applies_to(&name.to_lowercase()));
-    if let Some(answer) = cells.get_mut("answer")
-        && answer.is_object()
-    {
-        *answer = json_answer(answer.take());
-    }
-    let is_as_trained = asked.by_layout && is_learned;
-    if is_as_trained && layout.prompt_template.as_ref().is_some_and(|it| it.contains("choices")) {
-        cells.shift_remove("choices");
-    }
-    Ok(TaskRow::Asked(asked, Some(Grades { cells, is_as_trained })))
 }
 
 /// Returns whether a row expects the list in its `answer` as JSON, although training had no such answer.

@@ -18,11 +18,11 @@ use crate::chat::template::{PromptEnd, Rendered, Rendering};
 use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
 use crate::format::Sample;
 use crate::reading::Reading;
-use crate::stored::{ResultOrder, RowRules};
+use crate::stored::ResultOrder;
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
-/// Text of up to this size is always tokenised. The tokens of released recipes depend on it.
+/// Text of up to this size is always tokenised. The tokens of stored runs depend on it.
 const TEXT_BYTES_ALWAYS: usize = 1 << 20;
 const WITHOUT_TEMPLATE: &str = "a conversation needs a chat template, and the model has none; \
                                 set `chat_template: mistral`, which needs no new tokens, or give \
@@ -164,7 +164,7 @@ impl Encoder {
         let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
         let text_end = guarded.text.trim_end().len();
         let mut part = self.encode(guarded, Trained::From(answer), &images)?;
-        if self.reading.rules() == RowRules::Current {
+        if self.reading.rules().settings().fits_to_template {
             for span in spans.iter().flatten() {
                 seam::mend(&mut part.encoded, span.start, &self.shared.tokenizer)?;
             }

@@ -91,14 +91,14 @@ impl Example {
     pub fn text_bytes(&self) -> usize {
         self.text_bytes
     }
-}
 
-/// Returns the text of an example that is plain text.
-#[must_use]
-pub fn text_of_example(example: &Example) -> Option<&str> {
-    match example.sample()? {
-        Sample::Plain(text) => Some(text),
-        _ => None,
+    /// Returns the text of an example that is plain text.
+    #[must_use]
+    pub fn plain_text(&self) -> Option<&str> {
+        match self.sample()? {
+            Sample::Plain(text) => Some(text),
+            _ => None,
+        }
     }
 }
 

@@ -24,7 +24,6 @@ use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
 use crate::reading::splitting_remedy;
 use crate::rows::options::plain_text_of;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
-use crate::stored::RowRules;
 use crate::{BasicError, Result};
 
 /// Maximum number of rows that are tokenised together, and maximum size of their text.
@@ -86,7 +85,7 @@ impl LeftOut {
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
 /// if an earlier run stored them there. The cache holds only rows of the current rules.
 pub(crate) fn load(source: RowSource<'_>, cache: Option<&Path>) -> Result<Loaded> {
-    let cache = if source.reading.rules() == RowRules::Current { cache } else { None };
+    let cache = if source.reading.rules().settings().is_cached { cache } else { None };
     let Some(folder) = cache else {
         return tokenise(source, None, None);
     };

@@ -170,11 +170,11 @@ mod tests {
     use fleetune_spec::recipe::Prompting;
 
     use super::*;
-    use crate::encoding::asked::{RowReader, read_task};
+    use crate::encoding::asked::RowReader;
 
     fn id(row: &Value) -> PromptId {
         let reader = RowReader::new(&Prompting::default(), true).unwrap();
-        PromptId::of_task(&read_task(&reader, row.as_object().unwrap()).unwrap()).unwrap()
+        PromptId::of_task(&reader.read_task(row.as_object().unwrap()).unwrap()).unwrap()
     }
 
     fn turn(role: &str, content: &str) -> Value {

@@ -21,7 +21,11 @@ pub(super) fn tokenised_bytes(
         _ if text.len() <= bytes_max || settings.packing.splits() => 0..text.len(),
         (OverLength::Error, _) => return None,
         // The tokens of one very long word depend on where it is cut.
-        (OverLength::Truncate, TruncationMode::KeepEnd) if !rules.is_since_third() => 0..text.len(),
+        (OverLength::Truncate, TruncationMode::KeepEnd)
+            if !rules.settings().cuts_before_answers =>
+        {
+            0..text.len()
+        }
         (OverLength::Truncate, mode) => kept_bytes(text, answer, bytes_max, mode),
         (OverLength::Drop, _) => kept_bytes(text, answer, bytes_max, TruncationMode::KeepStart),
     })
@@ -96,7 +100,7 @@ pub(crate) fn truncated(
     rules: RowRules,
 ) -> Option<Vec<TokenRow>> {
     let mut rows = rows.to_vec();
-    if is_preference && mode == TruncationMode::KeepEnd && rules.is_since_third() {
+    if is_preference && mode == TruncationMode::KeepEnd && rules.settings().cuts_before_answers {
         // Answers are compared whole and after the same prompt.
         let over = rows.iter().map(|row| row.input_ids.len()).max()?.saturating_sub(max_length);
         for row in &mut rows {

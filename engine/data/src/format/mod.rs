@@ -178,8 +178,8 @@ impl Parser {
     ) -> crate::Result<Self> {
         let mut prompting = settings.prompting();
         chats::check_arguments(&prompting.chat_template_kwargs).map_err(BasicError::Input)?;
-        if rules != RowRules::Current {
-            // `Self::read_messages` adds them as the releases did.
+        if rules.settings().adds_template_arguments {
+            // `Self::read_messages` adds them to each row.
             prompting.chat_template_kwargs.clear();
         }
         let (specials, styles) = Default::default();
@@ -268,7 +268,7 @@ impl Parser {
         self.recoding.apply(&mut written);
         let filled = self.fill(&mut written, purpose)?;
         let mut missing = None;
-        if self.rules == RowRules::Current && !filled.images.has_any && filled.prompt.is_none() {
+        if self.rules.settings().reads_images && !filled.images.has_any && filled.prompt.is_none() {
             missing = images::missing_image(&written, &self.image_columns, self.has_unasked_images);
         }
         let is_unfolded = self.finds_prompt(&filled)
@@ -364,7 +364,7 @@ impl Parser {
     fn fill(&mut self, row: &mut Map<String, Value>, purpose: Purpose) -> Result<Filled, String> {
         // The layout of an earlier stage would take the input's answer for the generated one.
         let mut generated = None;
-        if purpose.takes_bare_text(&self.settings) && self.rules == RowRules::Current {
+        if purpose.takes_bare_text(&self.settings) && self.rules.settings().reads_foreign_layouts {
             generated = Ending::of(row);
         }
         if let Some(layout) = self.settings.inherited.take().filter(|_| generated.is_none()) {
@@ -382,7 +382,7 @@ impl Parser {
                 None => filled.prompt.is_some() && self.names_answer(),
             };
         filled.generated = generated.filter(|_| !has_other_answer);
-        if self.rules == RowRules::Current {
+        if self.rules.settings().reads_images {
             filled.images = RowImages::of(row, &self.image_columns)?;
             let of_cells = self.empty_image_cells.see(row, &filled.images, &self.image_columns);
             self.warnings.extend(of_cells);
@@ -422,7 +422,7 @@ impl Parser {
 
     /// Returns whether a prompt is also looked for within the nested columns of other programs.
     fn finds_prompt(&self, filled: &Filled) -> bool {
-        self.rules == RowRules::Current && filled.prompt.is_none()
+        self.rules.settings().reads_foreign_layouts && filled.prompt.is_none()
     }
 
     fn standard(
@@ -465,7 +465,7 @@ impl Parser {
             DataFormat::Auto => detect::format_of(&row, &settings.text_field),
             _ => None,
         };
-        if self.rules.is_since_third() {
+        if self.rules.settings().folds_names {
             names::fold_known(&mut row, &settings.text_field)?;
         }
         let placed = filled.place(&mut row, settings, &mut |name| {
@@ -484,7 +484,7 @@ impl Parser {
         filled: &Filled,
         unread: &mut dyn FnMut(&str),
     ) -> Result<Option<Line>, String> {
-        let is_checked = self.rules.is_since_third();
+        let is_checked = self.rules.settings().checks_cells;
         cells::parse_lists(&mut row, self.format);
         if is_checked {
             cells::parse_messages(&mut row, self.format, &self.settings)?;
@@ -551,14 +551,14 @@ impl Parser {
     /// Gives messages the standard names.
     fn read_messages(&self, row: &mut Map<String, Value>) -> Result<(), String> {
         let is_inherited = self.given.names.message_keys != self.settings.names.message_keys;
-        if self.rules == RowRules::Current && self.given.names.message_keys.is_empty() {
+        if self.rules.settings().reads_foreign_layouts && self.given.names.message_keys.is_empty() {
             exchanges::split(row);
         }
         names::rename_in_messages(row, &self.settings, self.rules, is_inherited)?;
-        match self.rules {
-            RowRules::Current => Ok(()),
-            _ => names::add_template_arguments(row, &self.settings),
+        if self.rules.settings().adds_template_arguments {
+            names::add_template_arguments(row, &self.settings)?;
         }
+        Ok(())
     }
 
     /// Returns a sample as the model is asked it. A text that `is_question` is a user's message.

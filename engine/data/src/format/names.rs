@@ -81,7 +81,7 @@ pub(super) fn rename_columns(
     rules: RowRules,
 ) -> Result<(), String> {
     let columns = &settings.names.columns;
-    if rules.is_since_third() && !columns.values().all(|name| row.contains_key(name)) {
+    if rules.settings().folds_names && !columns.values().all(|name| row.contains_key(name)) {
         fold(row, &columns.values().map(String::as_str).collect::<Vec<_>>())?;
     }
     for (expected, name) in columns.iter().filter(|(key, _)| !KEYS.contains(&key.as_str())) {
@@ -123,11 +123,11 @@ pub(super) fn rename_in_messages(
         for (i, message) in messages.as_array_mut().into_iter().flatten().enumerate() {
             let Value::Object(message) = message else { continue };
             let mut renamed = rename(message, settings, is_inherited);
-            if rules.is_since_third() {
+            if rules.settings().folds_names {
                 renamed = renamed.and_then(|()| fold_message(message));
             }
             renamed.map_err(|why| format!("`{column}[{i}]` {why}"))?;
-            if rules == RowRules::Current && message.len() > 2 {
+            if rules.settings().reads_foreign_layouts && message.len() > 2 {
                 rename_train_flags(message);
             }
         }

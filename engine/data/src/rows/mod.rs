@@ -227,12 +227,12 @@ pub(crate) fn read(
     take: &mut Take<'_>,
 ) -> Result<Next> {
     let unopened = std::mem::take(&mut files.unopened_rows);
-    let columns = if rules == RowRules::Current { files.images.clone() } else { None };
+    let columns = if rules.settings().reads_images { files.images.clone() } else { None };
     let images = columns
         .map(|columns| ImageReader::new(columns, path, files.image_folder.as_deref(), unopened));
     let images = images.as_ref();
     let take = &mut |row: Result<FileRow>| match (row, images) {
-        (Ok(row), _) if rules.is_since_third() && row.columns.values().all(is_blank) => {
+        (Ok(row), _) if rules.settings().skips_blank_rows && row.columns.values().all(is_blank) => {
             Ok(Next::Row)
         }
         (Ok(mut row), Some(images)) => {
@@ -275,13 +275,13 @@ fn text_rows(
     let RowFiles { named, quoting, sample_by, keeps_spellings, .. } = *files;
     let decoding = files.with_same_encoding();
     let is_unquoted = quoting == Some(false);
-    let detects_quoting = quoting.is_none() && rules == RowRules::Current;
+    let detects_quoting = quoting.is_none() && rules.settings().detects_quoting;
     let choose = || files.choose(path).map_err(std::io::Error::other);
     let mut decoded = decode::utf8(unpacked, named, choose).map_err(|e| unreadable(path, e))?;
     let mut head = Vec::new();
     let read = decoded.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
     read.map_err(|e| unreadable(path, e))?;
-    if rules == RowRules::Current
+    if rules.settings().reads_images
         && extension(path) == "json"
         && Coco::may_begin(&head)
         && let Some(coco) = Coco::parse(path, &head, reopen(path, &decoding)?)?
@@ -312,7 +312,7 @@ fn text_rows(
     let next = match extension(path).as_str() {
         name @ ("csv" | "tsv") => {
             let delimiter = if name == "csv" { b',' } else { b'\t' };
-            if rules.is_since_third() {
+            if rules.settings().detects_dialect {
                 table(reader, csv::Dialect::of(&head, delimiter, is_unquoted))
             } else {
                 stored::csv::rows(path, reader, delimiter, take)

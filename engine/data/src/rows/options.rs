@@ -42,7 +42,7 @@ impl FileOptions {
         }
     }
 
-    /// Returns those that the released `settings` can hold.
+    /// Returns those that `settings` hold.
     pub(crate) fn of_settings(settings: &DataSettings) -> Self {
         Self { encoding: settings.encoding.clone(), ..Self::default() }
     }

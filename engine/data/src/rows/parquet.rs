@@ -50,9 +50,9 @@ pub(super) fn rows(
         let spent = budget.spend(column.uncompressed_size().unsigned_abs());
         spent.map_err(|why| refusal(path, format!("column {}: {why}", column.column_path())))?;
     }
-    // The releases left values of the type JSON as text.
-    let schema =
-        Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_since_third());
+    // Without a schema, values of the type JSON stay text.
+    let schema = Some(reader.metadata().file_metadata().schema())
+        .filter(|_| rules.settings().keeps_parquet_types);
     let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
     let descriptor = reader.metadata().file_metadata().schema_descr();
@@ -90,7 +90,7 @@ pub(super) fn rows(
             }
         }
         budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
-        if rules.is_since_third() {
+        if rules.settings().keeps_parquet_types {
             check_length(&columns).map_err(|why| at(&place, why))?;
         } else {
             columns.retain(|_, value| !value.is_null());

@@ -65,34 +65,11 @@ pub struct Dataset {
     unread: Arc<Unread>,
     /// Number of rows of the loaded files whose prompt is shortened.
     pub(super) shortened: u64,
-    /// See [`needed_split`].
+    /// See [`Self::needed_split`].
     pub(super) needed_split: Split,
     pub stats: DataStats,
     /// Notes for the user about the rows, in whole sentences.
     pub notes: Vec<String>,
-}
-
-/// Returns the keys by which a result keeps the classes of `rows`, and no others. `layout` is that of
-/// the run, with the classes of earlier stages.
-#[must_use]
-pub fn taught_classes(rows: &Dataset, layout: &RowLayout) -> RowLayout {
-    rows.taught.after(layout)
-}
-
-/// Returns whether some row of the loaded files has the token `id`, with or without a label.
-#[must_use]
-pub fn has_token(rows: &Dataset, id: u32) -> bool {
-    rows.store.has_token(id)
-}
-
-/// Returns the places of a dataset's rows among all rows of its files, ascending from 0.
-#[must_use]
-pub fn file_positions(rows: &Dataset) -> Vec<u64> {
-    let stored = rows.sequences.segments().iter().map(|segment| segment.row as usize);
-    let examples = BTreeSet::from_iter(stored.map(|row| row / rows.rows_per_example));
-    let is_among =
-        |row: &u64| rows.origin.left_out.sequence_of(*row).is_some_and(|it| examples.contains(&it));
-    (0..).filter(is_among).take(examples.len()).collect()
 }
 
 /// Settings for prompts with completions of other rows. KTO estimates from them how far the policy
@@ -499,7 +476,7 @@ impl Dataset {
     /// If rows cannot be read back.
     pub fn tokens_computed_of(&self, i: usize) -> Result<usize> {
         if self.shares_prompts {
-            Ok(batch_of(self, &[i])?.tokens_computed())
+            Ok(self.batch(&[i])?.tokens_computed())
         } else {
             Ok(self.tokens_of(i))
         }
@@ -541,54 +518,78 @@ impl Dataset {
     fn read(&self, RowSegment { row, start, tokens }: RowSegment) -> Result<TokenRow> {
         self.store.read(row as usize, start as usize, tokens as usize)
     }
-}
 
-/// Iterates over the prompts of all rows, with one for a pair. They can repeat.
-pub fn prompt_ids(dataset: &Dataset) -> impl Iterator<Item = PromptId> {
-    first_rows(dataset).map(|row| dataset.store.prompt_of(row))
+    /// Returns the keys by which a result keeps the classes of `rows`, and no others. `layout` is that of
+    /// the run, with the classes of earlier stages.
+    #[must_use]
+    pub fn taught_classes(&self, layout: &RowLayout) -> RowLayout {
+        self.taught.after(layout)
+    }
+
+    /// Returns whether some row of the loaded files has the token `id`, with or without a label.
+    #[must_use]
+    pub fn has_token(&self, id: u32) -> bool {
+        self.store.has_token(id)
+    }
+
+    /// Returns the places of a dataset's rows among all rows of its files, ascending from 0.
+    #[must_use]
+    pub fn file_positions(&self) -> Vec<u64> {
+        let stored = self.sequences.segments().iter().map(|segment| segment.row as usize);
+        let examples = BTreeSet::from_iter(stored.map(|row| row / self.rows_per_example));
+        let is_among = |row: &u64| {
+            self.origin.left_out.sequence_of(*row).is_some_and(|it| examples.contains(&it))
+        };
+        (0..).filter(is_among).take(examples.len()).collect()
+    }
+
+    /// Iterates over the prompts of all rows, with one for a pair. They can repeat.
+    pub fn prompt_ids(&self) -> impl Iterator<Item = PromptId> {
+        first_rows(self).map(|row| self.store.prompt_of(row))
+    }
+
+    /// Returns the rule that a version must know to leave the same training rows.
+    #[must_use]
+    pub fn needed_split(&self) -> Split {
+        self.needed_split
+    }
+
+    /// Lets a micro-batch store the prompt of a pair in both of its rows.
+    pub fn keep_pairs_whole(&mut self) {
+        self.shares_prompts = false;
+    }
+
+    /// Returns whether an example trains the prediction at its first position, as plain text does. Reads at most
+    /// 1,024 evenly spread sequences.
+    pub fn trains_first_prediction(&self) -> Result<bool> {
+        for i in (0..self.len()).step_by(self.len().div_ceil(1024).max(1)) {
+            if self.rows(i)?.iter().any(|row| row.labels.get(1).is_some_and(|it| *it != IGNORED)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Concatenates sequences to a micro-batch.
+    pub fn batch(&self, sequences: &[usize]) -> Result<TokenBatch> {
+        let mut rows = Vec::new();
+        for i in sequences {
+            rows.extend(self.rows(*i)?);
+        }
+        let mut batch = if self.shares_prompts {
+            TokenBatch::from_groups(rows.chunks(2))
+        } else {
+            TokenBatch::of(&rows)
+        };
+        batch.held.sequences = sequences.to_vec();
+        Ok(batch)
+    }
 }
 
 /// Iterates over the first stored row of each example. They can repeat.
 pub(super) fn first_rows(dataset: &Dataset) -> impl Iterator<Item = usize> {
     let rows = dataset.sequences.segments().iter().map(|segment| segment.row as usize);
     rows.filter(|row| row.is_multiple_of(dataset.rows_per_example))
-}
-
-/// Returns the rule that a version must know to leave the same training rows.
-#[must_use]
-pub fn needed_split(dataset: &Dataset) -> Split {
-    dataset.needed_split
-}
-
-/// Lets a micro-batch store the prompt of a pair in both of its rows.
-pub fn keep_pairs_whole(dataset: &mut Dataset) {
-    dataset.shares_prompts = false;
-}
-
-/// Returns whether an example trains the prediction at its first position, as plain text does. Reads at most
-/// 1,024 evenly spread sequences.
-pub fn trains_first_prediction(dataset: &Dataset) -> Result<bool> {
-    for i in (0..dataset.len()).step_by(dataset.len().div_ceil(1024).max(1)) {
-        if dataset.rows(i)?.iter().any(|row| row.labels.get(1).is_some_and(|it| *it != IGNORED)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Concatenates sequences to a micro-batch.
-pub fn batch_of(dataset: &Dataset, sequences: &[usize]) -> Result<TokenBatch> {
-    let mut rows = Vec::new();
-    for i in sequences {
-        rows.extend(dataset.rows(*i)?);
-    }
-    let mut batch = if dataset.shares_prompts {
-        TokenBatch::from_groups(rows.chunks(2))
-    } else {
-        TokenBatch::of(&rows)
-    };
-    batch.held.sequences = sequences.to_vec();
-    Ok(batch)
 }
 
 /// Returns the index of the sequence whose completion is added to sequence `i` of `len`.
@@ -634,7 +635,7 @@ mod tests {
         );
         assert_eq!((packed.len(), packed.tokens_of(0), packed.tokens_of(1)), (2, 8, 3));
         assert_ne!(packed.hash(), data.hash());
-        let batch = batch_of(&packed, &[0]).unwrap();
+        let batch = packed.batch(&[0]).unwrap();
         assert_eq!(batch.cu_seqlens, [0, 6, 8]);
         assert_eq!(batch.targets, [IGNORED, IGNORED, 23, 24, 25, IGNORED, 31, IGNORED]);
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use fleetune_spec::recipe::{DataSettings, HeldOut};
 use fleetune_spec::{DataFiles, ModelSpec};
 
-use super::dataset::{Dataset, taught_classes};
+use super::dataset::Dataset;
 use super::split::{Regrouping, Split, regroup};
 use super::{mixture, overlap};
 use crate::chat::tokenizer::Tokenizer;
@@ -108,7 +108,7 @@ impl Datasets {
             if in_blocks { as_blocks(loaded, settings.max_length) } else { Ok(loaded) }
         };
         let (all, sizes) = load(sets, &read)?;
-        let is_by_rows = in_blocks || reading.rules() != RowRules::Current;
+        let is_by_rows = in_blocks || !reading.rules().settings().splits_by_prompts;
         let split = if is_by_rows { Split::ByRows } else { split };
         let (mut train, held) = match sizes {
             Some(sizes) => divide(&all, sizes, settings, split, seed)?,
@@ -181,7 +181,7 @@ fn held_out_files(
     trained: &Dataset,
 ) -> Result<(Vec<PathBuf>, Vec<String>)> {
     let layout = layout_of(settings);
-    let layout = taught_classes(trained, &layout).over(&layout);
+    let layout = trained.taught_classes(&layout).over(&layout);
     let folder = files.cache.clone().unwrap_or_else(temporary_slices);
     let mut paths = files.held_out.clone();
     let mut notes = Vec::new();

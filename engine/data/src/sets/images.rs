@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_images::model_image::ModelImage;
 use fleetune_spec::vision::Size;
 
-use super::dataset::{Dataset, batch_of};
+use super::dataset::Dataset;
 use super::prompts::Prompts;
 use crate::Result;
 
@@ -31,7 +31,7 @@ pub(crate) fn patches_of_sequences(dataset: &Dataset) -> Result<Vec<usize>> {
         return Ok(vec![0; dataset.len()]);
     }
     let patches = |i: usize| -> Result<usize> {
-        Ok(batch_of(dataset, &[i])?.images().map(|image| image.layout().patches()).sum())
+        Ok(dataset.batch(&[i])?.images().map(|image| image.layout().patches()).sum())
     };
     (0..dataset.len()).map(patches).collect()
 }

@@ -13,7 +13,7 @@ use super::preview::DataCheck;
 use super::prompts::PromptSets;
 use super::split::Split;
 use super::style;
-use crate::chat::model_format::{ModelFormat, tools_of};
+use crate::chat::model_format::ModelFormat;
 use crate::chat::tokenizer::Tokenizer;
 use crate::encoding::scan::{Extent, Scan, list_problems};
 use crate::encoding::source::RowSource;
@@ -31,18 +31,6 @@ pub struct RecipeData<'a> {
     format: Option<&'a ModelFormat>,
     split: Split,
     order: ResultOrder,
-}
-
-/// Returns the same data, of which `test_split_size` draws by `split`.
-#[must_use]
-pub fn with_split(data: RecipeData<'_>, split: Split) -> RecipeData<'_> {
-    RecipeData { split, ..data }
-}
-
-/// Returns the same data, with the results of tools in this `order`.
-#[must_use]
-pub fn with_result_order(data: RecipeData<'_>, order: ResultOrder) -> RecipeData<'_> {
-    RecipeData { order, ..data }
 }
 
 impl<'a> RecipeData<'a> {
@@ -77,7 +65,7 @@ impl<'a> RecipeData<'a> {
             reading,
             order,
             options,
-            tools: format.and_then(tools_of),
+            tools: format.and_then(ModelFormat::tools),
         };
         let with_warning = |mut sets: Datasets| {
             sets.train.notes.extend(sets.train.unmasked.warning(recipe));
@@ -125,6 +113,18 @@ impl<'a> RecipeData<'a> {
         inspection: Option<&mut Inspection>,
     ) -> Result<PromptSets> {
         self.rows(rules, inspection).map(PromptSets::of)
+    }
+
+    /// Returns the same data, of which `test_split_size` draws by `split`.
+    #[must_use]
+    pub fn with_split(self, split: Split) -> Self {
+        Self { split, ..self }
+    }
+
+    /// Returns the same data, with the results of tools in this `order`.
+    #[must_use]
+    pub fn with_result_order(self, order: ResultOrder) -> Self {
+        Self { order, ..self }
     }
 }
 

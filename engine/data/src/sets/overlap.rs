@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::dataset::{Dataset, first_rows, prompt_ids};
+use super::dataset::{Dataset, first_rows};
 use crate::encoding::prompt_id::PromptId;
 use crate::reading::Reading;
 
@@ -41,7 +41,7 @@ impl RowIds {
 /// Iterates over all prompts and images of a dataset. They can repeat.
 pub fn trained_ids(dataset: &Dataset) -> impl Iterator<Item = PromptId> {
     let images = dataset.rows_with_images().flat_map(move |row| dataset.store.image_ids_of(row));
-    prompt_ids(dataset).chain(images)
+    dataset.prompt_ids().chain(images)
 }
 
 /// Numbers of the rows that training has seen.

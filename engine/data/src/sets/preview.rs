@@ -14,11 +14,11 @@ use super::dataset::Dataset;
 use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
 use super::overlap;
-use super::prompts::{PromptSets, Prompts, expected_at};
+use super::prompts::Prompts;
 use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenRow};
+use crate::chat::model_format::ModelFormat;
 use crate::chat::model_format::learnable::LearnableTokens;
-use crate::chat::model_format::{ModelFormat, with_image_options};
 use crate::chat::tokenizer::Tokenizer;
 use crate::encoding::collect::DataStats;
 use crate::encoding::scan::Scan;
@@ -135,23 +135,6 @@ impl DataCheck {
     }
 }
 
-/// Reads up to `rows_max` rows of the training and evaluation data of an order, and returns the text
-/// of the first `shown` rows. For a task that samples its answers, also returns the usable prompts,
-/// if there are any. They are not mixed, and `test_split_size` holds none of them out.
-///
-/// # Errors
-/// If a file or the tokenizer cannot be read.
-pub fn check_with_prompts(
-    order: &TrainOrder,
-    spec: &ModelSpec,
-    rows_max: Option<u64>,
-    shown: usize,
-) -> Result<(DataCheck, Option<PromptSets>)> {
-    let (check, sets) = check_sets(order, spec, rows_max, shown, &[])?;
-    let has_prompts = order.recipe.objective.online().is_some();
-    Ok((check, if has_prompts { sets.map(PromptSets::of) } else { None }))
-}
-
 /// Check of data, with what a choice of its lengths needs.
 #[derive(Clone, Debug)]
 pub struct Measured {
@@ -170,11 +153,11 @@ pub struct Measured {
 pub struct ExpectedReply {
     /// Column in which rewards get the reply.
     pub column: Option<String>,
-    /// As [`expected_at`] returns it.
+    /// As [`Prompts::expected_at`] returns it.
     pub reply: serde_json::Value,
 }
 
-/// Checks data like [`check_with_prompts`], previews the first row, and measures the answers.
+/// Checks up to `rows_max` rows of an order, previews the first row, and measures the answers.
 /// `tools` has the schemas of the recipe's tools.
 pub fn measure_rows(
     order: &TrainOrder,
@@ -202,7 +185,7 @@ pub fn measure_rows(
         let prompts = Prompts::of(train);
         for i in 0..prompts.len() {
             let column = prompts.rows.expected_column(i).map(str::to_owned);
-            measured.expected.push(ExpectedReply { column, reply: expected_at(&prompts, i)? });
+            measured.expected.push(ExpectedReply { column, reply: prompts.expected_at(i)? });
         }
     }
     Ok(measured)
@@ -215,7 +198,8 @@ fn answer_length(row: &Row) -> Option<usize> {
     Some(row.labels.len() - masked - 1)
 }
 
-/// Checks data like [`check_with_prompts`], and also returns the usable rows, if there are any.
+/// Reads up to `rows_max` rows of the training and evaluation data of an order. Returns the text of the
+/// first `shown` rows, and the usable rows if there are any.
 fn check_sets(
     order: &TrainOrder,
     spec: &ModelSpec,
@@ -286,7 +270,7 @@ fn open(
         Reading::Prompts(..) => ModelFormat::for_rows(base, adapter, &settings)?,
     };
     let Some(format) = format else { return Ok((settings, None, reading)) };
-    let format = with_image_options(format, &recipe.image_options())?;
+    let format = format.with_image_options(&recipe.image_options())?;
     // Rows beyond those that are read may teach any of them.
     let format = LearnableTokens::of(&format, &recipe, spec).apply(format);
     let prompting = prompting_of_recipe(&recipe).over(format.prompting());

@@ -79,14 +79,6 @@ impl Prompts {
         self.rows.tokens_of(i)
     }
 
-    /// Reads prompt `i`, which must be less than [`Self::len`].
-    ///
-    /// # Errors
-    /// If it cannot be read back, or has images, which ids cannot hold.
-    pub fn get(&self, i: usize) -> Result<Prompt> {
-        prompt_at(self, i)?.into_text()
-    }
-
     /// Reads the row of prompt `i` as its file has it.
     ///
     /// # Errors
@@ -100,49 +92,52 @@ impl Prompts {
     pub fn hash(&self) -> BlobHash {
         self.rows.hash()
     }
-}
 
-/// Reads prompt `i` for a model to answer.
-pub fn prompt_at(prompts: &Prompts, i: usize) -> Result<Tokens<Prompt>> {
-    let (row, record) = prompts.rows.with_record(i)?;
-    let (prompt, mut columns) = record.parse().map_err(unreadable(i))?;
-    for name in prompts.rows.columns.iter() {
-        columns.entry(name.as_str()).or_insert(Value::Null);
-    }
-    Ok(row.map(|row| Prompt { input_ids: row.input_ids, prompt, columns }))
-}
-
-/// Reads the reply that prompt `i` expects: an assistant's message, the text, number or list of its
-/// cell, or null if it has none.
-///
-/// # Errors
-/// If it cannot be read back.
-pub fn expected_at(prompts: &Prompts, i: usize) -> Result<Value> {
-    let Some(column) = prompts.rows.expected_column(i) else { return Ok(Value::Null) };
-    let (prompt, columns) = prompts.rows.with_record(i)?.1.parse().map_err(unreadable(i))?;
-    Ok(reply_in(columns, column, &prompt))
-}
-
-/// Returns the spellings of the rows that have any, by the index of their prompt. The prompts must
-/// be in the order of their files, as those of `task: generate` are.
-///
-/// # Errors
-/// If the files cannot be read again.
-pub fn spellings_of(prompts: &Prompts) -> Result<HashMap<usize, Spellings>> {
-    let mut found = HashMap::new();
-    prompts.rows.origin.for_each_row(prompts.len(), |index, _, spellings| {
-        if !spellings.is_empty() {
-            found.insert(index, spellings);
+    /// Reads prompt `i`, which must be less than [`Self::len`], for a model to answer.
+    ///
+    /// # Errors
+    /// If it cannot be read back.
+    pub fn get(&self, i: usize) -> Result<Tokens<Prompt>> {
+        let (row, record) = self.rows.with_record(i)?;
+        let (prompt, mut columns) = record.parse().map_err(unreadable(i))?;
+        for name in self.rows.columns.iter() {
+            columns.entry(name.as_str()).or_insert(Value::Null);
         }
-        Ok(())
-    })?;
-    Ok(found)
-}
+        Ok(row.map(|row| Prompt { input_ids: row.input_ids, prompt, columns }))
+    }
 
-/// Returns the stored rows of prompts.
-#[must_use]
-pub fn rows_of_prompts(prompts: &Prompts) -> &Dataset {
-    &prompts.rows
+    /// Reads the reply that prompt `i` expects: an assistant's message, the text, number or list of its
+    /// cell, or null if it has none.
+    ///
+    /// # Errors
+    /// If it cannot be read back.
+    pub fn expected_at(&self, i: usize) -> Result<Value> {
+        let Some(column) = self.rows.expected_column(i) else { return Ok(Value::Null) };
+        let (prompt, columns) = self.rows.with_record(i)?.1.parse().map_err(unreadable(i))?;
+        Ok(reply_in(columns, column, &prompt))
+    }
+
+    /// Returns the spellings of the rows that have any, by the index of their prompt. The prompts must
+    /// be in the order of their files, as those of `task: generate` are.
+    ///
+    /// # Errors
+    /// If the files cannot be read again.
+    pub fn spellings(&self) -> Result<HashMap<usize, Spellings>> {
+        let mut found = HashMap::new();
+        self.rows.origin.for_each_row(self.len(), |index, _, spellings| {
+            if !spellings.is_empty() {
+                found.insert(index, spellings);
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// Returns the stored rows of prompts.
+    #[must_use]
+    pub fn rows(&self) -> &Dataset {
+        &self.rows
+    }
 }
 
 fn unreadable(i: usize) -> impl Fn(serde_json::Error) -> BasicError {
@@ -174,24 +169,8 @@ impl PromptSets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
-        Self::load_by(RowRules::Current, files, settings, prompt_tokens_max, tokenizer, spec, seed)
-    }
-
-    /// Loads prompts like [`Self::load`], and reads their rows by `rules`.
-    ///
-    /// # Errors
-    /// Those of [`Self::load`].
-    pub fn load_by(
-        rules: RowRules,
-        files: &DataFiles,
-        settings: &DataSettings,
-        prompt_tokens_max: usize,
-        tokenizer: Option<&Tokenizer>,
-        spec: &ModelSpec,
-        seed: u64,
-    ) -> Result<Self> {
         let settings = &limited(settings, prompt_tokens_max);
-        let reading = Reading::Prompts(rules, PromptLimit::Own, None);
+        let reading = Reading::Prompts(RowRules::Current, PromptLimit::Own, None);
         let options = &FileOptions::of_settings(settings);
         let source = RowSource {
             sets: &files.sets,

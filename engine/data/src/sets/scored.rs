@@ -90,28 +90,15 @@ impl<'a> ScoredTexts<'a> {
             .is_some_and(|it| !it.is_empty())
     }
 
-    /// Returns the tokens that `task: reward` makes of the whole `prompt` with `completion` as
-    /// `chosen`, of any length. An answer that the prompt begins is one message with `completion`.
+    /// Returns the tokens that `task: reward` makes of the whole `prompt` with `answer` as
+    /// `chosen`, of any length. An answer that the prompt begins is one message with its text.
+    /// Its reasoning and calls are those of its message.
     ///
-    /// The result is the prompt's tokens and `completion_ids` if the row had token ids, or if the
+    /// The result is the prompt's tokens and those of `answer` if the row had token ids, or if the
     /// chat template or the tokenizer refuses what the model wrote.
     ///
     /// # Errors
     /// If `prompt` is none that [`crate::Prompts`] gives, or has images. No completion is an error.
-    pub fn ids(
-        &self,
-        prompt: &Prompt,
-        completion: &str,
-        completion_ids: &[u32],
-    ) -> Result<Vec<u32>> {
-        let (completion, completion_ids) = (completion.to_owned(), completion_ids.to_vec());
-        self.ids_of(prompt, &RewardInput { completion, completion_ids, ..RewardInput::default() })
-    }
-
-    /// Returns [`Self::ids`] for an answer whose reasoning and calls are those of its message.
-    ///
-    /// # Errors
-    /// As [`Self::ids`].
     pub fn ids_of(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
         prompt.refuse_images()?;
         let as_sampled = || [&prompt.input_ids[..], &answer.completion_ids].concat();

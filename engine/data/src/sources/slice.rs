@@ -74,19 +74,12 @@ fn count(reader: &mut RowFiles, path: &Path, rows_max: u64) -> Result<u64> {
     Ok(count)
 }
 
-/// Returns one file with the rows of all `files`: the only one, or a new one in `folder`.
+/// Returns one file with the rows of all `files`: the only one, or a new one in `folder`. It reads
+/// them with `reader`.
 ///
 /// # Errors
 /// If a row cannot be read or written.
-pub fn joined(files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
-    joined_with(&mut RowFiles::default(), files, folder)
-}
-
-/// Joins files like [`joined`], and reads them with `reader`.
-///
-/// # Errors
-/// As [`joined`].
-pub fn joined_with(reader: &mut RowFiles, files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
+pub fn joined(reader: &mut RowFiles, files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
     match files {
         [file] => Ok(file.clone()),
         files => write(reader, files, 0..u64::MAX, None, folder).map(|copy| copy.path),

@@ -3,7 +3,7 @@
 //! remaining sequences. Steps never span epochs, so the numbers of epochs, steps and warm-up steps
 //! are those of transformers' `Trainer`. A micro-batch can be split into sub-batches, see
 //! [`fleetune_spec::sub_batch_tokens`]. Rows with a common prompt have other passes, see
-//! [`share_prompts`].
+//! [`Loader::share_prompts`].
 
 use fleetune_spec::recipe::{Batching, Duration, Sampling};
 use rand_chacha::ChaCha12Rng;
@@ -14,7 +14,6 @@ use super::prompt_groups::PassSize;
 use super::shared_passes::{SharedPasses, saves_enough};
 use super::sub_batch;
 use crate::batch::TokenBatch;
-use crate::sets::dataset::batch_of;
 use crate::sets::images::{has_images, patches_of_sequences};
 use crate::{BasicError, Dataset, Result};
 
@@ -125,7 +124,7 @@ impl Loader {
     fn passes(&self, step: &[usize]) -> Result<Vec<TokenBatch>> {
         match &self.shared {
             Some(shared) => shared.of(&self.data, step),
-            None => self.sub_batches(step)?.iter().map(|it| batch_of(&self.data, it)).collect(),
+            None => self.sub_batches(step)?.iter().map(|it| self.data.batch(it)).collect(),
         }
     }
 
@@ -156,103 +155,103 @@ impl Loader {
     fn step_rows(&self) -> usize {
         self.batching.micro_batch * self.batching.accumulation
     }
-}
 
-/// Lets the rows of each step compute a common prompt once, if that saves enough, and returns whether
-/// it does. A step keeps its sequences, but not their order or its micro-batches. A pass without
-/// images may exceed the largest sub-batch if it computes at most `tokens`.
-///
-/// Passes decide the order of sums, so checkpoints depend on these rules.
-///
-/// # Errors
-/// If rows cannot be read back.
-pub fn share_prompts(loader: &mut Loader, tokens: usize) -> Result<bool> {
-    let (data, sizes, step_rows) = (&loader.data, loader.sizes()?, loader.step_rows());
-    let (longest, least) = loader.longest(&sizes);
-    let mut budget = PassSize { tokens: least, patches: 0 };
-    if has_images(data) {
-        let fullest = image_batch(loader)?.map_or_else(|| batch_of(data, &longest), Ok)?;
-        budget.patches = fullest.images().map(|image| image.layout().patches()).sum();
-    } else {
-        let useful = sizes.iter().map(|size| 2 * size).fold(GROWN_TOKENS, usize::max);
-        budget.tokens = tokens.min(useful).max(least);
+    /// Lets the rows of each step compute a common prompt once, if that saves enough, and returns whether
+    /// it does. A step keeps its sequences, but not their order or its micro-batches. A pass without
+    /// images may exceed the largest sub-batch if it computes at most `tokens`.
+    ///
+    /// Passes decide the order of sums, so checkpoints depend on these rules.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn share_prompts(&mut self, tokens: usize) -> Result<bool> {
+        let (data, sizes, step_rows) = (&self.data, self.sizes()?, self.step_rows());
+        let (longest, least) = self.longest(&sizes);
+        let mut budget = PassSize { tokens: least, patches: 0 };
+        if has_images(data) {
+            let fullest = self.image_batch()?.map_or_else(|| data.batch(&longest), Ok)?;
+            budget.patches = fullest.images().map(|image| image.layout().patches()).sum();
+        } else {
+            let useful = sizes.iter().map(|size| 2 * size).fold(GROWN_TOKENS, usize::max);
+            budget.tokens = tokens.min(useful).max(least);
+        }
+        let order = epoch_order(data.len(), self.sampling, self.seed, 0);
+        if !saves_enough(budget, data, &sizes, order.chunks(step_rows))? {
+            return Ok(false);
+        }
+        self.shared = Some(match budget.patches {
+            0 => SharedPasses::within(budget, data, &sizes, step_rows)?,
+            _ => SharedPasses::up_to(longest, budget),
+        });
+        Ok(true)
     }
-    let order = epoch_order(data.len(), loader.sampling, loader.seed, 0);
-    if !saves_enough(budget, data, &sizes, order.chunks(step_rows))? {
-        return Ok(false);
-    }
-    loader.shared = Some(match budget.patches {
-        0 => SharedPasses::within(budget, data, &sizes, step_rows)?,
-        _ => SharedPasses::up_to(longest, budget),
-    });
-    Ok(true)
-}
 
-/// Returns the micro-batches of one optimizer step, or their sub-batches. There is at least one, and
-/// none is empty.
-///
-/// # Errors
-/// If rows cannot be read back.
-pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
-    let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
-    let batches = loader.passes(&loader.order[loader.cursor.position..end])?;
-    loader.cursor.position = end;
-    if end == loader.order.len() {
-        loader.cursor = Cursor { epoch: loader.cursor.epoch + 1, position: 0 };
-        loader.order =
-            epoch_order(loader.data.len(), loader.sampling, loader.seed, loader.cursor.epoch);
+    /// Returns the micro-batches of one optimizer step, or their sub-batches. There is at least one, and
+    /// none is empty.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn next_batches(&mut self) -> Result<Vec<TokenBatch>> {
+        let end = (self.cursor.position + self.step_rows()).min(self.order.len());
+        let batches = self.passes(&self.order[self.cursor.position..end])?;
+        self.cursor.position = end;
+        if end == self.order.len() {
+            self.cursor = Cursor { epoch: self.cursor.epoch + 1, position: 0 };
+            self.order = epoch_order(self.data.len(), self.sampling, self.seed, self.cursor.epoch);
+        }
+        Ok(batches)
     }
-    Ok(batches)
-}
 
-/// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in memory,
-/// all later ones do.
-///
-/// # Errors
-/// If rows cannot be read back.
-pub fn longest_batch(loader: &Loader) -> Result<TokenBatch> {
-    if let Some(shared) = &loader.shared {
-        return shared.largest(&loader.data);
+    /// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in memory,
+    /// all later ones do.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn longest_batch(&self) -> Result<TokenBatch> {
+        if let Some(shared) = &self.shared {
+            return shared.largest(&self.data);
+        }
+        let (longest, _) = self.longest(&self.sizes()?);
+        self.data.batch(&longest)
     }
-    let (longest, _) = loader.longest(&loader.sizes()?);
-    batch_of(&loader.data, &longest)
-}
 
-/// Returns the batch with the most patches of images, unless [`longest_batch`] has as many.
-pub fn image_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
-    if !has_images(&loader.data) {
-        return Ok(None);
+    /// Returns the batch with the most patches of images, unless [`Self::longest_batch`] has as many.
+    pub fn image_batch(&self) -> Result<Option<TokenBatch>> {
+        if !has_images(&self.data) {
+            return Ok(None);
+        }
+        let sizes = self.sizes()?;
+        let patches = patches_of_sequences(&self.data)?;
+        let count = self.batching.micro_batch;
+        let chosen = sub_batch::with_most_patches(&sizes, &patches, count, self.sub_batch_tokens);
+        let total = |sequences: &[usize]| sequences.iter().map(|i| patches[*i]).sum::<usize>();
+        if total(&chosen) <= total(&self.longest(&sizes).0) {
+            return Ok(None);
+        }
+        self.data.batch(&chosen).map(Some)
     }
-    let sizes = loader.sizes()?;
-    let patches = patches_of_sequences(&loader.data)?;
-    let count = loader.batching.micro_batch;
-    let chosen = sub_batch::with_most_patches(&sizes, &patches, count, loader.sub_batch_tokens);
-    let total = |sequences: &[usize]| sequences.iter().map(|i| patches[*i]).sum::<usize>();
-    if total(&chosen) <= total(&loader.longest(&sizes).0) {
-        return Ok(None);
-    }
-    batch_of(&loader.data, &chosen).map(Some)
-}
 
-/// Returns the batch of [`longest_batch`], or `None` if the next step has one of the same size.
-///
-/// # Errors
-/// If rows cannot be read back.
-pub fn trial_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
-    if loader.shared.is_some() {
-        return longest_batch(loader).map(Some);
+    /// Returns the batch of [`Self::longest_batch`], or `None` if the next step has one of the same size.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn trial_batch(&self) -> Result<Option<TokenBatch>> {
+        if self.shared.is_some() {
+            return self.longest_batch().map(Some);
+        }
+        let sizes = self.sizes()?;
+        let (longest, tokens) = self.longest(&sizes);
+        let end = (self.cursor.position + self.step_rows()).min(self.order.len());
+        let next = self.sub_batches(&self.order[self.cursor.position..end])?;
+        let patches = patches_of_sequences(&self.data)?;
+        let total =
+            |of: &[usize], sequences: &[usize]| sequences.iter().map(|i| of[*i]).sum::<usize>();
+        let least = total(&patches, &longest);
+        if next.iter().any(|it| total(&sizes, it) == tokens && total(&patches, it) >= least) {
+            return Ok(None);
+        }
+        self.data.batch(&longest).map(Some)
     }
-    let sizes = loader.sizes()?;
-    let (longest, tokens) = loader.longest(&sizes);
-    let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
-    let next = loader.sub_batches(&loader.order[loader.cursor.position..end])?;
-    let patches = patches_of_sequences(&loader.data)?;
-    let total = |of: &[usize], sequences: &[usize]| sequences.iter().map(|i| of[*i]).sum::<usize>();
-    let least = total(&patches, &longest);
-    if next.iter().any(|it| total(&sizes, it) == tokens && total(&patches, it) >= least) {
-        return Ok(None);
-    }
-    batch_of(&loader.data, &longest).map(Some)
 }
 
 /// Returns the order of an epoch. Random order is a Fisher–Yates shuffle with ChaCha12 and one
@@ -317,8 +316,8 @@ mod tests {
         let sizes = |step: &[TokenBatch]| -> Vec<usize> {
             step.iter().map(|b| b.cu_seqlens.len() - 1).collect()
         };
-        assert_eq!(sizes(&next_batches(&mut loader).unwrap()), [2, 2]);
-        assert_eq!(sizes(&next_batches(&mut loader).unwrap()), [2, 1]);
+        assert_eq!(sizes(&loader.next_batches().unwrap()), [2, 2]);
+        assert_eq!(sizes(&loader.next_batches().unwrap()), [2, 1]);
         assert_eq!(loader.cursor(), Cursor { epoch: 1, position: 0 });
         assert_eq!(loader.epochs_done(), 1.0);
     }
@@ -329,8 +328,8 @@ mod tests {
         let batching = Batching { micro_batch: 2, accumulation: 1 };
         let mut loader = Loader::new(&data, batching, Sampling::Sequential, 0);
         let mut longest = || {
-            let trial = trial_batch(&loader).unwrap();
-            next_batches(&mut loader).unwrap();
+            let trial = loader.trial_batch().unwrap();
+            loader.next_batches().unwrap();
             trial.is_none()
         };
         // Rows grow in length, so the last two of the six are the longest pair.
@@ -341,11 +340,10 @@ mod tests {
     fn the_longest_micro_batch_bounds_every_other() {
         let data = dataset(9);
         let mut loader = loader(&data, 2, 1, 3);
-        let longest = longest_batch(&loader).unwrap().tokens();
+        let longest = loader.longest_batch().unwrap().tokens();
         assert_eq!(longest, 10 + 9);
         assert!(
-            (0..50)
-                .all(|_| next_batches(&mut loader).unwrap().iter().all(|b| b.tokens() <= longest))
+            (0..50).all(|_| loader.next_batches().unwrap().iter().all(|b| b.tokens() <= longest))
         );
     }
 
@@ -360,9 +358,9 @@ mod tests {
         let sizes = |common: usize, micro_batch: usize, tokens: usize| {
             let mut loader = loader(&prompted(common), micro_batch, 8 / micro_batch, 1)
                 .with_sub_batches(Some(1024));
-            share_prompts(&mut loader, tokens).unwrap();
-            let passes = next_batches(&mut loader).unwrap();
-            let largest = longest_batch(&loader).unwrap();
+            loader.share_prompts(tokens).unwrap();
+            let passes = loader.next_batches().unwrap();
+            let largest = loader.longest_batch().unwrap();
             assert_eq!(largest.tokens_computed(), passes[0].tokens_computed());
             Vec::from_iter(passes.iter().map(|pass| pass.tokens_computed()))
         };
@@ -389,20 +387,20 @@ mod tests {
             });
             let mut plain = loader(&Dataset::of(&Vec::from_iter(rows)), micro_batch, accumulation, 1);
             let mut shared = plain.clone();
-            share_prompts(&mut shared, tokens).unwrap();
-            let trial = longest_batch(&shared).unwrap().tokens_computed();
-            prop_assert!(trial <= tokens.max(longest_batch(&plain).unwrap().tokens_computed()));
+            shared.share_prompts(tokens).unwrap();
+            let trial = shared.longest_batch().unwrap().tokens_computed();
+            prop_assert!(trial <= tokens.max(plain.longest_batch().unwrap().tokens_computed()));
             let sequences = |passes: &[TokenBatch]| {
                 let mut all = Vec::from_iter(passes.iter().flat_map(|pass| pass.sequences.clone()));
                 all.sort_unstable();
                 all
             };
             for _ in 0..10 {
-                let passes = next_batches(&mut shared).unwrap();
+                let passes = shared.next_batches().unwrap();
                 prop_assert!(passes.iter().all(|pass| pass.tokens_computed() <= trial));
                 // The estimate of a single pass does not include the gradients of an earlier one.
                 prop_assert!(accumulation > 1 || passes.len() == 1);
-                prop_assert_eq!(sequences(&passes), sequences(&next_batches(&mut plain).unwrap()));
+                prop_assert_eq!(sequences(&passes), sequences(&plain.next_batches().unwrap()));
             }
         }
     }
@@ -432,7 +430,7 @@ mod tests {
         let batching = Batching { micro_batch: 5, accumulation: 1 };
         let mut loader = Loader::new(&data, batching, Sampling::Sequential, 9);
         for _ in 0..2 {
-            assert_eq!(row_numbers(&next_batches(&mut loader).unwrap()), [0, 1, 2, 3, 4]);
+            assert_eq!(row_numbers(&loader.next_batches().unwrap()), [0, 1, 2, 3, 4]);
         }
     }
 
@@ -445,7 +443,7 @@ mod tests {
                 let mut seen = Vec::new();
                 let mut steps = 0;
                 while loader.cursor().epoch == epoch {
-                    let step = next_batches(&mut loader).unwrap();
+                    let step = loader.next_batches().unwrap();
                     prop_assert!(!step.is_empty() && step.len() <= accumulation);
                     seen.extend(row_numbers(&step));
                     steps += 1;
@@ -461,13 +459,13 @@ mod tests {
             let data = dataset(rows);
             let mut large = loader(&data, micro_batch * parts, accumulation, seed);
             for _ in 0..steps {
-                next_batches(&mut large).unwrap();
+                large.next_batches().unwrap();
             }
             let mut small = loader(&data, micro_batch, parts * accumulation, seed);
             small.seek(large.cursor()).unwrap();
             prop_assert_eq!(small.steps_per_epoch(), large.steps_per_epoch());
             for _ in 0..20 {
-                prop_assert_eq!(row_numbers(&next_batches(&mut small).unwrap()), row_numbers(&next_batches(&mut large).unwrap()));
+                prop_assert_eq!(row_numbers(&small.next_batches().unwrap()), row_numbers(&large.next_batches().unwrap()));
                 prop_assert_eq!(small.cursor(), large.cursor());
             }
         }
@@ -477,13 +475,13 @@ mod tests {
             let data = dataset(rows);
             let mut whole = loader(&data, micro_batch, accumulation, seed);
             for _ in 0..steps {
-                next_batches(&mut whole).unwrap();
+                whole.next_batches().unwrap();
             }
             let saved = serde_json::to_string(&whole.cursor()).unwrap();
             let mut resumed = loader(&data, micro_batch, accumulation, seed);
             resumed.seek(serde_json::from_str(&saved).unwrap()).unwrap();
             for _ in 0..20 {
-                prop_assert_eq!(next_batches(&mut whole).unwrap(), next_batches(&mut resumed).unwrap());
+                prop_assert_eq!(whole.next_batches().unwrap(), resumed.next_batches().unwrap());
             }
         }
     }

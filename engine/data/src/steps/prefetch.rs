@@ -4,7 +4,6 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::loader::next_batches;
 use crate::batch::TokenBatch;
 use crate::{BasicError, Cursor, Loader, Result};
 
@@ -38,7 +37,7 @@ impl Prefetcher {
         let (send, steps) = sync_channel(QUEUED_STEPS);
         let thread = thread::spawn(move || {
             loop {
-                let step = next_batches(&mut loader).map(|batches| TokenStep {
+                let step = loader.next_batches().map(|batches| TokenStep {
                     batches,
                     cursor: loader.cursor(),
                     epochs_done: loader.epochs_done(),
@@ -57,14 +56,14 @@ impl Prefetcher {
     pub fn waited(&self) -> Duration {
         self.waited
     }
-}
 
-/// Waits for the next step.
-pub fn prefetched_step(prefetcher: &mut Prefetcher) -> Result<TokenStep> {
-    let begun = Instant::now();
-    let step = prefetcher.steps.as_ref().and_then(|steps| steps.recv().ok());
-    prefetcher.waited += begun.elapsed();
-    step.unwrap_or_else(|| Err(BasicError::internal("the thread that reads rows has ended")))
+    /// Waits for the next step.
+    pub fn next_step(&mut self) -> Result<TokenStep> {
+        let begun = Instant::now();
+        let step = self.steps.as_ref().and_then(|steps| steps.recv().ok());
+        self.waited += begun.elapsed();
+        step.unwrap_or_else(|| Err(BasicError::internal("the thread that reads rows has ended")))
+    }
 }
 
 impl Drop for Prefetcher {
@@ -90,8 +89,8 @@ mod tests {
         let mut loader = Loader::new(&data, batching, Sampling::Random, 5);
         let mut prefetcher = Prefetcher::spawn(loader.clone());
         for _ in 0..9 {
-            let step = prefetched_step(&mut prefetcher).unwrap();
-            assert_eq!(step.batches, next_batches(&mut loader).unwrap());
+            let step = prefetcher.next_step().unwrap();
+            assert_eq!(step.batches, loader.next_batches().unwrap());
             assert_eq!((step.cursor, step.epochs_done), (loader.cursor(), loader.epochs_done()));
         }
         assert!(prefetcher.waited() > Duration::ZERO);

@@ -3,7 +3,6 @@
 use super::prompt_groups::{self, PassSize, Sequence};
 use super::sub_batch;
 use crate::batch::TokenBatch;
-use crate::sets::dataset::batch_of;
 use crate::{Dataset, Result};
 
 /// Sequences from which the saving is judged, in whole steps.
@@ -49,7 +48,7 @@ impl SharedPasses {
     /// Returns a pass that no other exceeds in computed tokens.
     pub(super) fn largest(&self, data: &Dataset) -> Result<TokenBatch> {
         if self.common == 0 {
-            return batch_of(data, &self.largest);
+            return data.batch(&self.largest);
         }
         let mut batch = TokenBatch::empty();
         prompt_groups::push_sequences(&mut batch, read(data, &self.largest)?, self.common);

@@ -2,7 +2,7 @@
 
 use encoding_rs::{GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
 use fleetune_data::rows::options::FileOptions;
-use fleetune_data::{Next, RowFiles, joined_with};
+use fleetune_data::{Next, RowFiles, joined};
 use fleetune_spec::recipe::{RecipeKeys, stored};
 use fleetune_spec::text::decode_text;
 use proptest::prelude::*;
@@ -94,7 +94,7 @@ fn copied_rows_are_decoded_once() {
     let file = bench.file("a.csv", b"PROMPT,Completion\n\xE4\xE0,a\n");
     assert_eq!(bench.preview_file(file.clone(), keys), twin[..1]);
     let (mut reader, folder) = (RowFiles::new(Some("cp1251")).unwrap(), file.with_extension(""));
-    let copy = joined_with(&mut reader, &[file.clone(), file], &folder).unwrap();
+    let copy = joined(&mut reader, &[file.clone(), file], &folder).unwrap();
     assert_eq!(bench.preview_file(copy, keys), twin);
 }
 

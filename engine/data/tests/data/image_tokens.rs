@@ -5,12 +5,8 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::batch::TokenBatch;
 use fleetune_data::chat::images::{images_of, question_with_images};
-use fleetune_data::chat::model_format::{keeping_image_settings, vision_of, with_image_options};
 use fleetune_data::encoding::text::TextEncoder;
-use fleetune_data::sets::dataset::{batch_of, prompt_ids};
 use fleetune_data::sets::images::{ImageCounts, has_images, placed_images, prompts_have_images};
-use fleetune_data::sets::prompts::prompt_at;
-use fleetune_data::steps::loader::{image_batch, longest_batch};
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{
     Conversation, Dataset, Datasets, IGNORED, Inspection, Loader, ModelFormat, PromptEnd,
@@ -162,14 +158,14 @@ fn ids_and_labels_are_those_of_transformers() {
     for name in VISION_FAMILIES {
         let family = Family::new(name);
         let reference = fs::read(family.fixture.join("reference.safetensors")).unwrap();
-        let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
+        let image_id = family.format.vision().unwrap().tower.image_token_id;
         for (file, count) in [("rows", 6), ("resized", 2)] {
             let path = family.fixture.join(format!("{file}.jsonl"));
             let data = family.load_file(path, "assistant_only_loss: true").unwrap();
             assert_eq!(data.len(), count);
             for i in 0..count {
                 let key = format!("{file}.{i}");
-                let batch = batch_of(&data, &[i]).unwrap();
+                let batch = data.batch(&[i]).unwrap();
                 let ids = Vec::from_iter(batch.input_ids.iter().map(|id| i64::from(*id)));
                 assert_eq!(ids, integers(&reference, &format!("{key}.input_ids")), "{name} {key}");
                 let labels = integers(&reference, &format!("{key}.labels"));
@@ -205,7 +201,7 @@ fn published_templates_place_an_image() {
         let text = family.decode(&tokens);
         assert!(text.contains(&format!("{before}{expansion}{after}")), "{text}");
         let data = family.load(&[row("What?", &["0.png"])], "assistant_only_loss: true").unwrap();
-        let learned = family.learned(&batch_of(&data, &[0]).unwrap());
+        let learned = family.learned(&data.batch(&[0]).unwrap());
         assert!(learned.contains("A square.") && !learned.contains("What?"), "{learned}");
     }
 }
@@ -217,7 +213,7 @@ fn a_prompt_is_expanded_once_and_as_its_row() {
         let family = Family::new(name);
         let asked = family.prompt(&question_with_images("What?", vec![family.image()])).unwrap();
         assert_eq!(image_tokens(&asked).len(), asked.images().next().unwrap().layout().tokens());
-        let batch = batch_of(&family.load(&[row("What?", &["0.png"])], "").unwrap(), &[0]).unwrap();
+        let batch = family.load(&[row("What?", &["0.png"])], "").unwrap().batch(&[0]).unwrap();
         assert_eq!(batch.view().part(0..asked.len()), asked.part(0..asked.len()), "{name}");
 
         let path = family.file(&[json!({"prompt": [turn("user", "What?")], "images": ["0.png"]})]);
@@ -225,8 +221,7 @@ fn a_prompt_is_expanded_once_and_as_its_row() {
         let sets = PromptSets::load(&path.into(), &settings(""), 999, tokenizer, &family.spec, 0);
         let prompts = sets.unwrap().train;
         assert!(prompts_have_images(&prompts));
-        assert!(prompts.get(0).unwrap_err().to_string().contains("cannot hold images"));
-        assert_eq!(prompt_at(&prompts, 0).unwrap().map(|it| it.input_ids), asked, "{name}");
+        assert_eq!(prompts.get(0).unwrap().map(|it| it.input_ids), asked, "{name}");
 
         let stored = serde_json::to_string(&asked).unwrap();
         assert_eq!(serde_json::from_str::<Tokens>(&stored).unwrap(), asked, "{name}");
@@ -249,7 +244,7 @@ fn text_that_spells_the_image_token_stays_text() {
         token["special"] = json!(token["content"] != "<image>");
     }
     fs::write(&path, vocabulary.to_string()).unwrap();
-    let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
+    let image_id = family.format.vision().unwrap().tower.image_token_id;
     for format in [family.format.clone(), ModelFormat::resolve(folder.path(), None, None).unwrap()]
     {
         family.format = format;
@@ -267,7 +262,7 @@ fn images_and_their_marks_are_never_labelled() {
         let family = Family::new(name);
         let learned = |images: &[&str]| {
             let data = family.load(&[row("What?", images)], "assistant_only_loss: false").unwrap();
-            family.learned(&batch_of(&data, &[0]).unwrap()).replace('\n', "")
+            family.learned(&data.batch(&[0]).unwrap()).replace('\n', "")
         };
         assert_eq!(learned(&["0.png", "1.png"]), learned(&[]), "{name}");
     }
@@ -286,7 +281,7 @@ fn no_image_is_dropped_in_silence() {
         Tokens::of_text(&question, true, family.format.tokenizer()).unwrap_err().to_string();
     assert!(refusal.contains("images need a chat template"), "{refusal}");
     let data = family.load(&[row("What?", &["0.png"])], "").unwrap();
-    assert_eq!(batch_of(&data, &[0]).unwrap().images().count(), 1);
+    assert_eq!(data.batch(&[0]).unwrap().images().count(), 1);
     assert!(data.sequence(0).unwrap_err().to_string().contains("cannot hold images"));
 
     let bench = Bench::new();
@@ -333,7 +328,7 @@ fn requests_bring_their_images_as_data() {
 #[test]
 fn a_result_keeps_its_image_settings() {
     let family = Family::new("qwen3_5");
-    let trained = with_image_options(family.format.clone(), &smaller()).unwrap();
+    let trained = family.format.clone().with_image_options(&smaller()).unwrap();
     assert_eq!(trained.difference(&family.format), Some("set of image settings"));
     let saved = |format: &ModelFormat| {
         let folder = tempfile::tempdir().unwrap();
@@ -342,20 +337,20 @@ fn a_result_keeps_its_image_settings() {
         (family.format.of_adapter(folder.path()).unwrap(), has_file)
     };
     assert!(!saved(&family.format).1);
-    let (adapter, _) = saved(&keeping_image_settings(trained.clone()));
-    assert_eq!(vision_of(&adapter).unwrap(), vision_of(&trained).unwrap());
+    let (adapter, _) = saved(&trained.clone().keeping_image_settings());
+    assert_eq!(adapter.vision().unwrap(), trained.vision().unwrap());
     // A later stage or a merge passes them on.
-    assert_eq!(vision_of(&saved(&adapter).0).unwrap(), vision_of(&trained).unwrap());
+    assert_eq!(saved(&adapter).0.vision().unwrap(), trained.vision().unwrap());
 
     fs::write(family.scratch.path().join("preprocessor_config.json"), "{").unwrap();
-    assert!(vision_of(&family.format.of_adapter(family.scratch.path()).unwrap()).is_err());
+    assert!(family.format.of_adapter(family.scratch.path()).unwrap().vision().is_err());
 }
 
 #[test]
 fn the_limit_of_length_never_cuts_or_drops_an_image() {
     let family = Family::new("qwen3_5");
     let rows = [row("Name the shape.<image>What is in the picture?", &["0.png"]), row("Hi", &[])];
-    let whole = batch_of(&family.load(&rows, "").unwrap(), &[0]).unwrap();
+    let whole = family.load(&rows, "").unwrap().batch(&[0]).unwrap();
     let (length, tokens) = (whole.input_ids.len(), image_tokens(&whole));
     // The mark before the image must stay too.
     let fitting = length - tokens[0] + 1;
@@ -363,7 +358,7 @@ fn the_limit_of_length_never_cuts_or_drops_an_image() {
         let keys = "over_length: truncate\ntruncation_mode: keep_end\nmax_length";
         let data = family.load(&rows, &format!("{keys}: {max_length}")).unwrap();
         if max_length >= fitting {
-            assert_eq!(image_tokens(&batch_of(&data, &[0]).unwrap()).len(), tokens.len());
+            assert_eq!(image_tokens(&data.batch(&[0]).unwrap()).len(), tokens.len());
         } else {
             assert!(!has_images(&data) && data.stats.dropped == 1, "{max_length}");
             let notes = data.notes.join("\n");
@@ -390,8 +385,7 @@ fn the_limit_of_length_never_cuts_or_drops_an_image() {
 #[test]
 fn the_texts_of_the_cauldron_are_one_conversation() {
     let family = Family::new("qwen3_5");
-    let batch =
-        |row: Value, keys: &str| batch_of(&family.load(&[row], keys).unwrap(), &[0]).unwrap();
+    let batch = |row: Value, keys: &str| family.load(&[row], keys).unwrap().batch(&[0]).unwrap();
     let texts = json!([
         {"user": "What?", "assistant": "A square.", "source": "TQA"},
         {"user": "Sure?", "assistant": "Yes.", "source": "TQA"},
@@ -434,10 +428,10 @@ fn rows_with_and_without_images_share_batches_and_bins() {
     let family = Family::new("qwen3_5");
     let path = family.fixture.join("rows.jsonl");
     let data = family.load_file(path.clone(), "").unwrap();
-    assert!(batch_of(&data, &[1, 5]).unwrap().image_runs().is_empty());
+    assert!(data.batch(&[1, 5]).unwrap().image_runs().is_empty());
     let packed = family.load_file(path, "packing: true\nmax_length: 512").unwrap();
-    let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
-    for batch in [batch_of(&data, &[5, 0, 1, 2, 3, 4]).unwrap(), batch_of(&packed, &[0]).unwrap()] {
+    let image_id = family.format.vision().unwrap().tower.image_token_id;
+    for batch in [data.batch(&[5, 0, 1, 2, 3, 4]).unwrap(), packed.batch(&[0]).unwrap()] {
         let places = (0..batch.input_ids.len()).filter(|at| batch.input_ids[*at] == image_id);
         assert_eq!(image_tokens(&batch), Vec::from_iter(places));
         assert_eq!(batch.images().count(), 7);
@@ -458,8 +452,8 @@ fn a_trial_has_images_although_the_longest_row_has_none() {
     let images = |micro_batch: usize, tokens: Option<usize>| {
         let batching = Batching { micro_batch, accumulation: 1 };
         let loader = Loader::new(&data, batching, Sampling::Sequential, 0).with_sub_batches(tokens);
-        let most = image_batch(&loader).unwrap().map(|batch| batch.images().count());
-        (longest_batch(&loader).unwrap().images().count(), most)
+        let most = loader.image_batch().unwrap().map(|batch| batch.images().count());
+        (loader.longest_batch().unwrap().images().count(), most)
     };
     assert_eq!(images(1, None), (0, Some(2)));
     assert_eq!(images(2, None), (2, Some(3)));
@@ -473,7 +467,7 @@ fn preferences_keep_the_image_of_their_prompt() {
     let asked = [turn("user", "What?")];
     let [square, circle] = ["A square.", "A circle."].map(|text| [turn("assistant", text)]);
     let pair = json!({"prompt": asked, "chosen": square, "rejected": circle, "images": ["0.png"]});
-    let mut batch = batch_of(&family.load(&[pair], "task: dpo").unwrap(), &[0]).unwrap();
+    let mut batch = family.load(&[pair], "task: dpo").unwrap().batch(&[0]).unwrap();
     assert_eq!(batch.images().count(), 1);
     assert_eq!(batch.every_second(1).image_runs(), batch.every_second(0).image_runs());
     let before = batch.supervised();
@@ -490,7 +484,7 @@ fn preferences_keep_the_image_of_their_prompt() {
     let longest = family.load(&rows, "task: kto").unwrap().stats.longest;
     let keys = format!("task: kto\ntruncation_mode: keep_end\nmax_length: {longest}");
     let data = family.load(&rows, &keys).unwrap().mismatched(2, &settings(&keys));
-    let batch = batch_of(&data, &[0]).unwrap();
+    let batch = data.batch(&[0]).unwrap();
     let other = batch.every_second(1);
     assert_eq!(image_tokens(&other).len(), image_tokens(&batch.every_second(0)).len());
     assert!(other.input_ids.len() <= longest && other.targets.iter().any(|it| *it != IGNORED));
@@ -512,18 +506,18 @@ fn hashes_see_images_and_the_cache_has_none() {
     let turned = fs::read(family.fixture.join("images/rows-3.png")).unwrap();
     fs::write(family.scratch.path().join("2.png"), turned).unwrap();
     let second = load(&family.format, "2.png", "");
-    let ids = |data: &Dataset| batch_of(data, &[0]).unwrap().into_holder();
+    let ids = |data: &Dataset| data.batch(&[0]).unwrap().into_holder();
     assert_eq!(ids(&second), ids(&first));
     assert_ne!(second.hash(), first.hash());
-    assert_ne!(prompt_ids(&second).next(), prompt_ids(&first).next());
+    assert_ne!(second.prompt_ids().next(), first.prompt_ids().next());
     let options = ImageOptions { max_pixels: Some(1024), ..ImageOptions::default() };
-    let third = load(&with_image_options(family.format.clone(), &options).unwrap(), "0.png", "");
+    let third = load(&family.format.clone().with_image_options(&options).unwrap(), "0.png", "");
     assert_eq!(ids(&third), ids(&first));
     assert_ne!(third.hash(), first.hash());
 
     let keys = format!("over_length: drop\nmax_length: {}", first.tokens_of(0) - 1);
     assert_eq!(load(&family.format, "0.png", &keys).len(), 1);
-    let small = with_image_options(family.format.clone(), &smaller()).unwrap();
+    let small = family.format.clone().with_image_options(&smaller()).unwrap();
     assert_eq!(load(&small, "0.png", &keys).len(), 2);
     assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 0);
 }

@@ -1,7 +1,6 @@
 //! Labels in training rows: sets, marks of unlabelled rows, and the names that a file stores.
 
-use fleetune_data::sets::dataset::taught_classes;
-use fleetune_data::{Datasets, LocalFolder, RowReader, class_names, joined};
+use fleetune_data::{Datasets, LocalFolder, RowFiles, RowReader, class_names, joined};
 use fleetune_spec::DataFiles;
 use serde_json::json;
 
@@ -25,7 +24,7 @@ fn a_set_of_labels_is_learned_by_its_names_in_one_order() {
     for (row, answer) in shown.iter().zip(["joy, love", "joy, love", "(none)"]) {
         assert!(row.contains(answer), "{row}");
     }
-    let taught = taught_classes(&loaded, &settings(keys).prompting().layout);
+    let taught = loaded.taught_classes(&settings(keys).prompting().layout);
     assert_eq!(taught.classes.unwrap(), ["joy", "love"]);
 }
 
@@ -50,7 +49,7 @@ fn validation_rows_are_read_by_their_own_names_and_training_rows_get_a_warning()
     let sets = Datasets::load(&files, &settings, Some(&bench.tokenizer), &spec(), 0).unwrap();
     assert!(bench.shown(&sets.train)[0].contains("bad"));
     assert!(bench.shown(sets.held_out.as_ref().unwrap())[0].contains("good"));
-    let taught = taught_classes(&sets.train, &settings.prompting().layout);
+    let taught = sets.train.taught_classes(&settings.prompting().layout);
     assert_eq!(taught.class_names.unwrap()["label"], ["bad", "good"]);
 
     let trained = bench.load_files(&[other], CLASSIFIER).unwrap();
@@ -63,7 +62,8 @@ fn a_copy_of_several_files_keeps_their_classes() {
     let bench = Bench::with_template(TURNS);
     let files = [("a.jsonl", ["bad", "good"]), ("b.jsonl", ["good", "bad"])];
     let files = files.map(|(name, names)| bench.file(name, with_names(names)));
-    let copy = joined(&files, &bench.folder.path().join("slices")).unwrap();
+    let copy =
+        joined(&mut RowFiles::default(), &files, &bench.folder.path().join("slices")).unwrap();
     let mut folder = LocalFolder::open(&copy).unwrap();
     let stored = class_names(&mut folder, &copy.to_string_lossy(), None, "copy").unwrap();
     assert_eq!(stored["label"], ["bad", "good"]);
@@ -86,7 +86,7 @@ fn a_result_records_that_it_learned_lists() {
     let keys = "dataset_columns: {instruction: question, output: answer}";
     for (answer, recorded) in [(json!(["a"]), Some(true)), (json!("a"), None)] {
         let loaded = bench.load(json!({"question": "q", "answer": answer}).to_string(), keys);
-        let taught = taught_classes(&loaded.unwrap(), &settings(keys).prompting().layout);
+        let taught = loaded.unwrap().taught_classes(&settings(keys).prompting().layout);
         assert_eq!(taught.list_answers, recorded);
     }
 }

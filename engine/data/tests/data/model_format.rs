@@ -52,7 +52,7 @@ fn tokens_that_only_the_configuration_lists_get_their_ids() {
         json!({(next + 1).to_string(): {"content": "</a>"}, next.to_string(): {"content": "<a>"}});
     write_config(base.path(), &json!({"added_tokens_decoder": listed}));
     assert_eq!(Tokenizer::load(base.path()).unwrap().encode("<a></a>").unwrap(), [next, next + 1]);
-    let released = ModelFormat::as_released(base.path(), &settings(json!({}))).unwrap();
+    let released = ModelFormat::without_inheritance(base.path(), &settings(json!({}))).unwrap();
     assert_eq!(released.tokenizer().encode("<a></a>").unwrap().len(), 7);
 }
 

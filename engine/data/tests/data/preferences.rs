@@ -1,6 +1,5 @@
 //! Preference data: labels, truncation and refused rows.
 
-use fleetune_data::sets::dataset::batch_of;
 use fleetune_data::{Dataset, IGNORED, Row};
 use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Value, json};
@@ -30,7 +29,7 @@ fn a_pair_is_one_sequence() {
     let bench = Bench::new();
     let dataset = bench.load(format!("{PAIR}\n{PAIR}\n"), "task: dpo").unwrap();
     assert_eq!((dataset.len(), dataset.stats.rows), (2, 2));
-    let batch = batch_of(&dataset, &[1, 0]).unwrap().into_holder();
+    let batch = dataset.batch(&[1, 0]).unwrap().into_holder();
     assert_eq!((batch.cu_seqlens.len(), batch.sequences), (5, vec![1, 0]));
 }
 
@@ -41,7 +40,7 @@ fn prompt_is_shared_unless_positions_depend_on_the_completion() {
         json!({"prompt_ids": ids(10, 9), "chosen_ids": ids(50, 4), "rejected_ids": ids(60, 2)});
     let text = format!("{pair}\n");
     let shared = bench.load(&text, "task: dpo").unwrap();
-    let batch = batch_of(&shared, &[0]).unwrap();
+    let batch = shared.batch(&[0]).unwrap();
     assert_eq!((batch.tokens(), batch.tokens_computed(), shared.tokens_of(0)), (24, 16, 24));
     assert_eq!(batch.input_ids[13..], [18, 60, 61]);
     assert_eq!(shared.tokens_computed_of(0).unwrap(), 16);
@@ -53,7 +52,7 @@ fn prompt_is_shared_unless_positions_depend_on_the_completion() {
     let spec = ModelSpec { vocab_size: 49_152, ..longrope };
     let rows = bench.file("rows.jsonl", &text);
     let difference = Dataset::load(&[rows], &settings, Some(&bench.tokenizer), &spec).unwrap();
-    let batch = batch_of(&difference, &[0]).unwrap();
+    let batch = difference.batch(&[0]).unwrap();
     assert_eq!((batch.tokens(), batch.tokens_computed()), (24, 24));
     assert_eq!(difference.tokens_computed_of(0).unwrap(), 24);
 }

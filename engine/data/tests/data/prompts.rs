@@ -1,6 +1,5 @@
 //! Rows as prompts: layouts, kept columns, length limits, and sets.
 
-use fleetune_data::sets::prompts::expected_at;
 use fleetune_data::{Prompt, PromptSets, Prompts, Result};
 use fleetune_spec::DataFiles;
 use serde_json::{Value, json};
@@ -30,7 +29,7 @@ pub(crate) fn load(bench: &Bench, name: &str, text: &str, keys: &str) -> Result<
 
 pub(crate) fn one(bench: &Bench, row: &Value, keys: &str) -> Prompt {
     let loaded = load(bench, "rows.jsonl", &row.to_string(), keys);
-    loaded.unwrap_or_else(|error| panic!("{row}: {error}")).get(0).unwrap()
+    loaded.unwrap_or_else(|error| panic!("{row}: {error}")).get(0).unwrap().into_holder()
 }
 
 fn text_of(bench: &Bench, prompt: &Prompt) -> String {
@@ -38,7 +37,7 @@ fn text_of(bench: &Bench, prompt: &Prompt) -> String {
 }
 
 fn all(prompts: &Prompts) -> Vec<Prompt> {
-    (0..prompts.len()).map(|i| prompts.get(i).unwrap()).collect()
+    (0..prompts.len()).map(|i| prompts.get(i).unwrap().into_holder()).collect()
 }
 
 #[test]
@@ -70,7 +69,7 @@ fn every_layout_gives_the_prompt_and_keeps_its_answer() {
         ),
     ] {
         let prompts = load(&bench, "rows.jsonl", &row.to_string(), "").unwrap();
-        let prompt = prompts.get(0).unwrap();
+        let prompt = prompts.get(0).unwrap().into_holder();
         assert_eq!(text_of(&bench, &prompt), ASKED, "{row}");
         assert_eq!((prompt.prompt, Value::from(prompt.columns)), (json!([why]), columns), "{row}");
         match (noted, prompts.notes.as_slice()) {
@@ -119,7 +118,7 @@ fn cells_of_a_table_stay_text_under_their_own_names() {
     let bench = Bench::with_template(TURNS);
     let table = "Problem,Answer,labels\n\"[{'role': 'user', 'content': 'Why?'}]\",007,[1]\n";
     let prompts = load(&bench, "rows.csv", table, "dataset_columns: {prompt: problem}").unwrap();
-    let prompt = prompts.get(0).unwrap();
+    let prompt = prompts.get(0).unwrap().into_holder();
     assert_eq!(text_of(&bench, &prompt), ASKED);
     assert_eq!(Value::from(prompt.columns), json!({"Answer": "007", "labels": "[1]"}));
 }
@@ -238,7 +237,7 @@ fn each_prompt_knows_the_reply_that_it_expects() {
     let expected = |rows: &[Value], keys: &str| {
         let text = Vec::from_iter(rows.iter().map(Value::to_string)).join("\n");
         let prompts = load(&bench, "rows.jsonl", &text, keys).unwrap();
-        Vec::from_iter((0..prompts.len()).map(|i| expected_at(&prompts, i).unwrap()))
+        Vec::from_iter((0..prompts.len()).map(|i| prompts.expected_at(i).unwrap()))
     };
     let rows = [
         json!({"prompt": "1?", "answer": ["x", "y"]}),

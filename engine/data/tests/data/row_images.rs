@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::chat::images::images_of;
 use fleetune_data::documented_limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
-use fleetune_data::encoding::asked::layout_of_reader;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sources::image_search::image_folders_of;
 use fleetune_data::sources::images::{files_for_job, hash_with_images};
@@ -82,7 +81,7 @@ fn rows(path: &Path, options: &FileOptions) -> Vec<FileRow> {
 
 fn reader(keys: &str) -> (RowReader, FileOptions) {
     let reader = RowReader::new(&settings(keys).prompting(), true).unwrap();
-    let options = FileOptions::default().for_layout(layout_of_reader(&reader));
+    let options = FileOptions::default().for_layout(reader.layout());
     (reader, options)
 }
 

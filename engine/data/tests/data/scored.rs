@@ -1,6 +1,7 @@
 //! Input of reward models against the rows of `task: reward`.
 
 use fleetune_data::{Prompt, ScoredTexts};
+use fleetune_spec::RewardInput;
 use fleetune_test_support::FamilyTemplate;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -13,7 +14,16 @@ use crate::prompts::{assistant, one, user};
 
 fn scored(bench: &Bench, prompt: &Prompt, completion: &str, keys: &str) -> Vec<u32> {
     let texts = ScoredTexts::new(&settings(keys), Some(&bench.tokenizer), &spec()).unwrap();
-    texts.ids(prompt, completion, &[8, 9]).unwrap()
+    texts
+        .ids_of(
+            prompt,
+            &RewardInput {
+                completion: completion.into(),
+                completion_ids: vec![8, 9],
+                ..RewardInput::default()
+            },
+        )
+        .unwrap()
 }
 
 /// Returns the tokens of `row` with `chosen` in the training of a reward model.
@@ -87,7 +97,8 @@ fn any_answer_of_any_length_is_rendered() {
     let answers = "(<\\|im_(end|start)\\|>|</?think>|<\\|im_|[a \n\u{FFFD}\u{F0000}]){0,6}";
     let check = |answer: String| {
         for prompt in &prompts {
-            let text = bench.tokenizer.decode(&texts.ids(prompt, &answer, &[]).unwrap()).unwrap();
+            let input = RewardInput { completion: answer.clone(), ..RewardInput::default() };
+            let text = bench.tokenizer.decode(&texts.ids_of(prompt, &input).unwrap()).unwrap();
             let (_, after) = text.split_once("Why?").unwrap();
             prop_assert!(after.trim_end().ends_with("<|im_end|>"), "{text}");
             prop_assert!(after.matches("think>").count() == answer.matches("think>").count());

@@ -1,8 +1,6 @@
 //! Rows of a stage that continues another.
 
-use fleetune_data::encoding::asked::read_task;
 use fleetune_data::encoding::prompt_id::PromptId;
-use fleetune_data::sets::dataset::prompt_ids;
 use fleetune_data::sets::pair_cells::PairCells;
 use fleetune_data::sets::style::style_of_rows;
 use fleetune_data::{
@@ -112,7 +110,7 @@ fn a_mixture_records_that_its_text_prompts_were_plain() {
 fn sampled(stage: &Stage, replies: [&Reply; 2], is_cut: bool) -> (Value, Vec<u32>) {
     let prompts = stage.prompts();
     let cells = PairCells::new(&prompts, &stage.format, &stage.recipe.data).unwrap();
-    let (prompt, mut row) = (prompts.get(0).unwrap(), prompts.original(0).unwrap());
+    let (prompt, mut row) = (prompts.get(0).unwrap().into_holder(), prompts.original(0).unwrap());
     let expected = cells.expected(0, row.clone()).unwrap();
     row.extend(cells.of(&prompt, replies, [false, is_cut], expected.as_ref()).unwrap());
     (row.into(), prompt.input_ids)
@@ -209,7 +207,7 @@ fn a_prefix_has_the_first_tokens_of_its_text_in_whole_characters() {
         let keys = format!("task: generate\ndataset_format: text\nprefix_tokens: {range}");
         let rows = Vec::from_iter(texts.iter().map(|text| json!({"Text": text}).to_string()));
         let prompts = Stage::new(&bench, &json!({}), &keys, &rows.join("\n")).prompts();
-        Vec::from_iter((0..texts.len()).map(|index| prompts.get(index).unwrap()))
+        Vec::from_iter((0..texts.len()).map(|index| prompts.get(index).unwrap().into_holder()))
     };
     let long = "a,b;".repeat(2000);
     let whole = bench.tokenizer.encode(&long).unwrap();
@@ -257,10 +255,10 @@ fn a_sampled_pair_has_the_prompt_of_its_row() {
         let generation = Stage::new(&bench, &saved, "task: generate", &row.to_string());
         let (pair, _) = sampled(&generation, [" b", " c"].map(Reply::plain).each_ref(), false);
         let dpo = Stage::new(&bench, &saved, "task: dpo", &pair.to_string());
-        let trained = Vec::from_iter(prompt_ids(&dpo.rows().unwrap()));
+        let trained = Vec::from_iter(dpo.rows().unwrap().prompt_ids());
         let reader = RowReader::of(&dpo.format).unwrap();
         for evaluated in [&row, &pair] {
-            let task = read_task(&reader, evaluated.as_object().unwrap()).unwrap();
+            let task = reader.read_task(evaluated.as_object().unwrap()).unwrap();
             assert_eq!(trained, [PromptId::of_task(&task).unwrap()], "{evaluated}");
         }
     }

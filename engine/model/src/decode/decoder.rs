@@ -105,21 +105,7 @@ impl Decoder {
     /// # Errors
     /// As [`Request::check`].
     pub fn submit(&mut self, model: &Model, request: Request) -> Result<SequenceId> {
-        self.submit_for(None, model, request)
-    }
-
-    /// Queues a request that an `owner` waits for. Owners share the passes, and their short prompts
-    /// overtake long ones.
-    ///
-    /// # Errors
-    /// As [`Request::check`].
-    pub fn submit_for(
-        &mut self,
-        owner: Option<Owner>,
-        model: &Model,
-        request: Request,
-    ) -> Result<SequenceId> {
-        submit(self, owner, model, request.into())
+        self.submit_for(None, model, request.into())
     }
 
     /// Ends an answer without an event, and frees its blocks. Does nothing if it has ended.
@@ -315,29 +301,34 @@ impl Decoder {
         self.totals.passes += 1;
         Ok(outcomes)
     }
-}
 
-/// Queues a request, see [`Decoder::submit_for`].
-pub fn submit(
-    decoder: &mut Decoder,
-    owner: Option<Owner>,
-    model: &Model,
-    request: Tokens<Request>,
-) -> Result<SequenceId> {
-    request.check(model, &decoder.limits)?;
-    let is_two_way = !request.image_runs().is_empty() && model.vision()?.mask != ImageMask::Causal;
-    let prompt = request.map_ref(|request| request.prompt.clone());
-    let mut request = Request { prompt: Vec::new(), ..request.into_holder() };
-    let tokens = prompt.len();
-    request.max_new_tokens = request.max_new_tokens.min(decoder.limits.context_tokens - tokens);
-    let adapter = request.adapter.as_deref().unwrap_or(&decoder.attached).id;
-    let shares = request.prompt_logprobs.is_none();
-    let id = decoder.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
-    if is_two_way {
-        decoder.queue.keep_images_whole(id);
+    /// Queues a request that an `owner` waits for. Owners share the passes, and their short prompts
+    /// overtake long ones.
+    ///
+    /// # Errors
+    /// As [`Request::check`].
+    pub fn submit_for(
+        &mut self,
+        owner: Option<Owner>,
+        model: &Model,
+        request: Tokens<Request>,
+    ) -> Result<SequenceId> {
+        request.check(model, &self.limits)?;
+        let is_two_way =
+            !request.image_runs().is_empty() && model.vision()?.mask != ImageMask::Causal;
+        let prompt = request.map_ref(|request| request.prompt.clone());
+        let mut request = Request { prompt: Vec::new(), ..request.into_holder() };
+        let tokens = prompt.len();
+        request.max_new_tokens = request.max_new_tokens.min(self.limits.context_tokens - tokens);
+        let adapter = request.adapter.as_deref().unwrap_or(&self.attached).id;
+        let shares = request.prompt_logprobs.is_none();
+        let id = self.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
+        if is_two_way {
+            self.queue.keep_images_whole(id);
+        }
+        self.answers.insert(id, Answer::new(request, tokens));
+        Ok(id)
     }
-    decoder.answers.insert(id, Answer::new(request, tokens));
-    Ok(id)
 }
 
 pub(super) fn shape(spec: &ModelSpec, limits: &DecodeLimits) -> Shape {

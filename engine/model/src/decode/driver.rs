@@ -7,7 +7,7 @@ use fleetune_compute::memory;
 use fleetune_data::tokens::Tokens;
 use fleetune_spec::{DecodeLimits, progress};
 
-use super::decoder::{Decoder, submit};
+use super::decoder::Decoder;
 use super::queue::SequenceId;
 use super::request::{End, Event, Request};
 use crate::{Model, Result};
@@ -76,7 +76,7 @@ impl<State> Driver<State> {
     /// Queues a request, unless [`Request::check`] refuses it.
     pub fn submit(&mut self, model: &Model, request: Tokens<Request>, state: State) -> Result<()> {
         let answer = Decoded::of(Vec::new(), End::Length);
-        self.open.insert(submit(&mut self.decoder, None, model, request)?, (state, answer));
+        self.open.insert(self.decoder.submit_for(None, model, request)?, (state, answer));
         Ok(())
     }
 

@@ -80,45 +80,38 @@ impl AdaptedModel<'_> {
         }
     }
 
-    /// Returns the log-likelihood of the labelled tokens of a row, by the pass of training.
+    /// Returns the log-likelihood of the labelled tokens of each row, such as the choices of a question,
+    /// by the pass of training.
     ///
-    /// # Errors
-    /// As [`Likelihood::check`], or a device error.
-    pub fn log_likelihood(self, row: &Row) -> Result<Likelihood> {
-        Ok(log_likelihoods(self, &[row.clone().into()], 0)?.remove(0))
-    }
-}
-
-/// Computes [`AdaptedModel::log_likelihood`] for each row, such as the choices of a question.
-///
-/// Neighbouring rows share a pass, and their common prompt, while it computes at most `pass_tokens`. A row
-/// with images has a pass of its own, and the tower runs once for neighbours with the same images.
-pub fn log_likelihoods(
-    weights: AdaptedModel<'_>,
-    mut rows: &[TokenRow],
-    pass_tokens: usize,
-) -> Result<Vec<Likelihood>> {
-    let (spec, active) = (weights.model.spec(), weights.model.active());
-    rows.iter().try_for_each(|row| Likelihood::check(row, spec))?;
-    let adapter = weights.adapter.map(|adapter| &adapter.set).or(active.adapter);
-    let (mut latest, mut all) = (LatestRows::default(), Vec::with_capacity(rows.len()));
-    while !rows.is_empty() {
-        let batch = TokenBatch::of_first(rows, spec.shares_prefixes(), pass_tokens);
-        check_batch(&batch, weights.vocab_size())?;
-        let logps = weights.model.logps(
-            &mut latest,
-            Weights { adapter, ..active },
-            Products::Float,
-            &batch,
-            false,
-        )?;
-        let mut logps = logps.logps.into_iter();
-        for tokens in batch.supervised_each() {
-            all.push(Likelihood { sum: logps.by_ref().take(tokens).sum(), tokens });
+    /// Neighbouring rows share a pass, and their common prompt, while it computes at most `pass_tokens`. A row
+    /// with images has a pass of its own, and the tower runs once for neighbours with the same images.
+    pub fn log_likelihoods(
+        self,
+        mut rows: &[TokenRow],
+        pass_tokens: usize,
+    ) -> Result<Vec<Likelihood>> {
+        let (spec, active) = (self.model.spec(), self.model.active());
+        rows.iter().try_for_each(|row| Likelihood::check(row, spec))?;
+        let adapter = self.adapter.map(|adapter| &adapter.set).or(active.adapter);
+        let (mut latest, mut all) = (LatestRows::default(), Vec::with_capacity(rows.len()));
+        while !rows.is_empty() {
+            let batch = TokenBatch::of_first(rows, spec.shares_prefixes(), pass_tokens);
+            check_batch(&batch, self.vocab_size())?;
+            let logps = self.model.logps(
+                &mut latest,
+                Weights { adapter, ..active },
+                Products::Float,
+                &batch,
+                false,
+            )?;
+            let mut logps = logps.logps.into_iter();
+            for tokens in batch.supervised_each() {
+                all.push(Likelihood { sum: logps.by_ref().take(tokens).sum(), tokens });
+            }
+            rows = &rows[batch.examples().count()..];
         }
-        rows = &rows[batch.examples().count()..];
+        Ok(all)
     }
-    Ok(all)
 }
 
 impl Likelihood {

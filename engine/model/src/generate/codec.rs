@@ -87,16 +87,6 @@ impl TextCodec {
         &self.stop_ids
     }
 
-    /// Returns the tokens that the answer to `question` follows, with the format's system prompt,
-    /// variables and style.
-    ///
-    /// # Errors
-    /// A conversation that the template refuses or that has images, which ids cannot hold, and as
-    /// [`Self::check_length`].
-    pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
-        Ok(prompt_tokens(self, question.clone(), None)?.into_text()?)
-    }
-
     /// Counts the tokens in the first parts of a text. Tokenising it as a whole would need a hundred
     /// times its size in memory.
     ///
@@ -119,24 +109,24 @@ impl TextCodec {
         }
         Ok(())
     }
-}
 
-/// Returns the encoder of a codec. Its callers check the length of a text first.
-pub fn encoder_of(codec: &TextCodec) -> &TextEncoder {
-    &codec.encoder
-}
+    /// Returns the encoder of a codec. Its callers check the length of a text first.
+    pub fn encoder(&self) -> &TextEncoder {
+        &self.encoder
+    }
 
-/// Returns the tokens of [`TextCodec::prompt`]. A conversation stops at `end`, if there is one.
-pub fn prompt_tokens(
-    codec: &TextCodec,
-    question: Question,
-    end: Option<PromptEnd>,
-) -> Result<Tokens> {
-    let end = match &question {
-        Question::Chat(row) => end.unwrap_or_else(|| PromptEnd::of_row(row)),
-        _ => PromptEnd::NewTurn,
-    };
-    let question = question.shaped(codec.format.prompting(), codec.template().is_some());
-    codec.check_length(question.text())?;
-    Ok(codec.encoder.prompt(&question, end)?)
+    /// Returns the tokens that the answer to `question` follows, with the format's system prompt,
+    /// variables and style. A conversation stops at `end`, if there is one.
+    ///
+    /// # Errors
+    /// A conversation that the template refuses, and as [`Self::check_length`].
+    pub fn prompt(&self, question: Question, end: Option<PromptEnd>) -> Result<Tokens> {
+        let end = match &question {
+            Question::Chat(row) => end.unwrap_or_else(|| PromptEnd::of_row(row)),
+            _ => PromptEnd::NewTurn,
+        };
+        let question = question.shaped(self.format.prompting(), self.template().is_some());
+        self.check_length(question.text())?;
+        Ok(self.encoder.prompt(&question, end)?)
+    }
 }

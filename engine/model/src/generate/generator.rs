@@ -10,7 +10,7 @@ use fleetune_spec::recipe::Prompting;
 use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
 use super::adapted::{AdaptedModel, LoadedAdapter, weights_warning};
-use super::codec::{TextCodec, prompt_tokens};
+use super::codec::TextCodec;
 use super::response::Response;
 use super::sample::Settings;
 use crate::decode::End;
@@ -156,7 +156,7 @@ impl Generator {
         memory: &mut ConversationCache,
         mut on_parts: impl FnMut(&ReplyParts),
     ) -> Result<Response> {
-        let prompt = prompt_tokens(&self.codec, question.clone(), None)?;
+        let prompt = self.codec.prompt(question.clone(), None)?;
         let mut reader = self.codec.reader(&prompt, &ReplyContext::of(question))?;
         let (ids, end) = self.decode(prompt.clone(), settings, memory, |id| {
             on_parts(&reader.push(id)?);
@@ -177,7 +177,7 @@ impl Generator {
         let (model, _retain_blocks) = (&self.base.model, RetainBlocks::begin());
         let kept = memory.driver.get_mut().unwrap_or_else(PoisonError::into_inner);
         // After an error the driver is dropped, with what it was computing.
-        let new = || Driver::new(model, single_answer_limits(self), Allocation::OnDemand);
+        let new = || Driver::new(model, self.single_answer_limits(), Allocation::OnDemand);
         let mut driver = kept.take().map_or_else(new, Ok)?;
         let request = prompt.map(|ids| self.weights().request(ids, settings, &self.codec));
         driver.submit(model, request, ())?;
@@ -191,14 +191,14 @@ impl Generator {
             }
         }
     }
-}
 
-/// Returns the limits for one answer at a time, as long as the model allows.
-#[must_use]
-pub fn single_answer_limits(generator: &Generator) -> DecodeLimits {
-    let Generator { base, spec, .. } = generator;
-    let device = if base.model.ops.device().is_cpu() { Device::Cpu } else { Device::Cuda };
-    let tokens = spec.max_position_embeddings;
-    let serving = DecodeLimits::for_serving(spec, device);
-    DecodeLimits { context_tokens: tokens, cache_tokens: tokens, sequences: 1, ..serving }
+    /// Returns the limits for one answer at a time, as long as the model allows.
+    #[must_use]
+    pub fn single_answer_limits(&self) -> DecodeLimits {
+        let Self { base, spec, .. } = self;
+        let device = if base.model.ops.device().is_cpu() { Device::Cpu } else { Device::Cuda };
+        let tokens = spec.max_position_embeddings;
+        let serving = DecodeLimits::for_serving(spec, device);
+        DecodeLimits { context_tokens: tokens, cache_tokens: tokens, sequences: 1, ..serving }
+    }
 }

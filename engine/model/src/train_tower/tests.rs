@@ -8,7 +8,6 @@ use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::{Backend, Bf16Cpu, Cuda};
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_data::batch::TokenBatch;
-use fleetune_data::sets::dataset::batch_of;
 use fleetune_data::{Dataset, IGNORED, ModelFormat, RecipeData, RowRules};
 use fleetune_spec::peft::Spelling;
 use fleetune_spec::peft::tower::TowerTraining;
@@ -52,7 +51,7 @@ impl Family {
 
     /// Returns the batch of the first step.
     fn batch(&self) -> TokenBatch {
-        batch_of(&self.rows("rows"), &[0, 1]).unwrap()
+        self.rows("rows").batch(&[0, 1]).unwrap()
     }
 
     fn tower_init(&self) -> Adapter {
@@ -90,8 +89,7 @@ impl Family {
         let reference = reference[file].as_array().unwrap();
         assert_eq!(rows.len(), reference.len(), "{} {file}", self.name);
         for (row, facts) in reference.iter().enumerate() {
-            let (at, batch) =
-                (format!("{} {file}.{row}", self.name), batch_of(&rows, &[row]).unwrap());
+            let (at, batch) = (format!("{} {file}.{row}", self.name), rows.batch(&[row]).unwrap());
             let key = |stage: &str| format!("{file}.{row}.{stage}");
             let ids = Vec::from_iter(batch.input_ids.iter().map(|id| i64::from(*id)));
             assert_eq!(ids, self.expected::<i64>(&key("input_ids")), "{at}: ids");
@@ -319,7 +317,7 @@ fn tensors_that_cannot_be_applied_are_refused_when_an_image_arrives() {
             tensors.insert(format!("base_model.model.model.visual.{name}"), zeros);
         });
         family.model.attach(adapter).unwrap();
-        let text = batch_of(&family.rows("rows"), &[1]).unwrap();
+        let text = family.rows("rows").batch(&[1]).unwrap();
         family.model.smoothed_loss(&text, 0.0).unwrap();
         let message = family.model.smoothed_loss(&family.batch(), 0.0).unwrap_err().to_string();
         assert!(message.contains(name) && message.contains(why), "{message}");

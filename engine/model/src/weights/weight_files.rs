@@ -306,12 +306,12 @@ impl WeightFiles {
         }
         Ok(())
     }
-}
 
-/// Returns [`WeightFiles::dtype`] for one of [`WeightFiles::unused_tensors`].
-#[must_use]
-pub fn unused_dtype(files: &WeightFiles, name: &str) -> Option<Dtype> {
-    files.checkpoint()?.dtype(name)
+    /// Returns [`WeightFiles::dtype`] for one of [`WeightFiles::unused_tensors`].
+    #[must_use]
+    pub fn unused_dtype(&self, name: &str) -> Option<Dtype> {
+        self.checkpoint()?.dtype(name)
+    }
 }
 
 /// Checks that the files have the constants of the n-gram hash that the configuration implies.

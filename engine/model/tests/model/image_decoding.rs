@@ -4,15 +4,13 @@ use std::fs;
 use std::sync::Arc;
 
 use candle_core::Tensor;
-use fleetune_data::chat::images::{images_of, question_with_images};
+use fleetune_data::chat::images::question_with_images;
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{Conversation, Question};
 use fleetune_images::encode::png;
 use fleetune_images::image::Image;
-use fleetune_model::decode::decoder::submit;
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter, Sampling, Token};
 use fleetune_model::generate::TextCodec;
-use fleetune_model::generate::codec::prompt_tokens;
 use fleetune_model::{Model, adapter};
 use fleetune_spec::DecodeLimits;
 use fleetune_spec::vision::Size;
@@ -65,7 +63,7 @@ impl Family {
     }
 
     fn request(&self, question: Question) -> Tokens<Request> {
-        prompt_tokens(&self.codec, question, None).unwrap().map(|prompt| Request {
+        self.codec.prompt(question, None).unwrap().map(|prompt| Request {
             prompt,
             max_new_tokens: 8,
             logprobs: Some(ALTERNATIVES),
@@ -81,7 +79,7 @@ impl Family {
     }
 
     fn together(&self, decoder: &mut Decoder, requests: Vec<Tokens<Request>>) -> Vec<Heard> {
-        let submit = |request| submit(decoder, None, &self.model, request).unwrap();
+        let submit = |request| decoder.submit_for(None, &self.model, request).unwrap();
         let ids = Vec::from_iter(requests.into_iter().map(submit));
         let mut all = Vec::from_iter(ids.iter().map(|_| Heard::default()));
         while !decoder.is_idle() {
@@ -209,13 +207,4 @@ fn a_damaged_image_fails_only_its_own_answer() {
     let heard = family.together(&mut family.decoder(512), requests);
     assert!(heard[0].error.is_some() && heard[0].tokens.is_empty());
     assert_eq!(heard[1].tokens, family.alone(family.request(family.question())));
-}
-
-#[test]
-fn bare_ids_are_refused_for_a_question_with_images() {
-    let family = Family::load("idefics3");
-    let question = family.question();
-    assert_eq!(images_of(&question).len(), 2);
-    let error = family.codec.prompt(&question).unwrap_err().to_string();
-    assert!(error.contains("cannot hold images"), "{error}");
 }

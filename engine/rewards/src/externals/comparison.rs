@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use fleetune_spec::abridge::abridged;
-use fleetune_spec::answers::{episode_of_input, with_episode};
 use fleetune_spec::episode::Episode;
 use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_spec::{AnswerParts, BasicError, Notice, RewardInput, RewardRequest, Scores};
@@ -103,8 +102,7 @@ fn with_forms(request: &RewardRequest, references: &[usize]) -> RewardRequest {
             let completion = format!(
                 "<think>\nI know this.\n</think>\n<answer>\n{before}{text}{after}\n</answer>"
             );
-            let parts =
-                episode_of_input(reference).map(|episode| ending_with(episode, &completion));
+            let parts = reference.episode().map(|episode| ending_with(episode, &completion));
             let answer = RewardInput { completion, parts, ..reference.clone() };
             longer.answers.push(answer);
         }
@@ -117,7 +115,7 @@ fn ending_with(episode: &Episode, reply: &str) -> AnswerParts {
     let mut parts = AnswerParts::default();
     (parts.reply, parts.raw, parts.tagged) = (reply.into(), reply.into(), reply.into());
     let messages = vec![serde_json::json!({"role": "assistant", "content": reply})];
-    with_episode(parts, Some(Episode { messages, ..episode.clone() }))
+    parts.with_episode(Some(Episode { messages, ..episode.clone() }))
 }
 
 /// Returns the positions at which two lists of scores differ.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_spec::answers::episode_of_input;
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Map, Value, json};
 
@@ -71,13 +70,13 @@ pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
 
 /// Returns the attributes of the environment in which an answer was given.
 fn environment(answer: &RewardInput) -> Option<&Map<String, Value>> {
-    episode_of_input(answer)?.environment.as_ref()
+    answer.episode()?.environment.as_ref()
 }
 
 /// Returns an answer in TRL's shape: a list of messages if the prompt is a conversation. Only an
 /// episode with calls has more than one.
 fn completion(answer: &RewardInput) -> Value {
-    if let Some(episode) = episode_of_input(answer) {
+    if let Some(episode) = answer.episode() {
         return episode.messages.clone().into();
     }
     match answer.prompt {

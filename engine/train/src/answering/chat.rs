@@ -4,8 +4,6 @@ use fleetune_compute::memory::RetainBlocks;
 use fleetune_data::chat::episodes::{messages_of, offer_tools};
 use fleetune_data::{Prompt, Question};
 use fleetune_model::decode::driver::{Allocation, Driver};
-use fleetune_model::generate::codec::prompt_tokens;
-use fleetune_model::generate::generator::single_answer_limits;
 use fleetune_model::generate::{Generator, Response, Settings};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use serde_json::{Map, Value};
@@ -46,7 +44,7 @@ impl ToolChat {
         on_event: &mut dyn FnMut(TurnEvent<'_>),
     ) -> Result<Response> {
         let (weights, codec, tools) = (generator.weights(), generator.codec(), Some(&self.tools));
-        let (model, limits) = (weights.model, single_answer_limits(generator));
+        let (model, limits) = (weights.model, generator.single_answer_limits());
         let mut question = question.clone();
         if let Question::Chat(conversation) = &mut question {
             offer_tools(conversation, &self.tools.description().schemas);
@@ -58,7 +56,7 @@ impl ToolChat {
             ..Prompt::default()
         };
         let reading = Reading::of_question(codec, &question, row, tools)?;
-        let prompt = prompt_tokens(codec, question, None)?;
+        let prompt = codec.prompt(question, None)?;
 
         let _retain_blocks = RetainBlocks::begin();
         // After an error the driver is dropped, with the turn that it was computing.

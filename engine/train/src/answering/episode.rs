@@ -10,7 +10,6 @@ use fleetune_data::tokens::Tokens;
 use fleetune_data::{Question, Reply};
 use fleetune_model::decode::driver::Decoded;
 use fleetune_model::decode::{End, Request, Sampling};
-use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
 use fleetune_rewards::tools::messages::{CallResult, ToolReply, ToolRequest};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::{Episode, Unanswered};
@@ -177,7 +176,7 @@ impl<'a> Running<'a> {
     fn observe(&mut self, text: String) -> Result<()> {
         let mut conversation = self.asked.conversation.clone();
         add_observation(&mut conversation, &text);
-        let prompt = prompt_tokens(self.reading.codec, Question::Chat(conversation), None)?;
+        let prompt = self.reading.codec.prompt(Question::Chat(conversation), None)?;
         if prompt.len() >= self.tokens_max {
             return Err(EngineError::input(format!(
                 "the text that the environment's `reset` returns adds {} tokens to the prompt, and \
@@ -202,7 +201,7 @@ impl<'a> Running<'a> {
             return Err(EngineError::internal("a turn that was cut off has got results"));
         };
         let (messages, written) = count_results(&mut self.record, &self.last, results)?;
-        let encoder = encoder_of(self.reading.codec);
+        let encoder = self.reading.codec.encoder();
         let tokens =
             encoder.after_calls(&self.asked.conversation, &self.last.message(), &messages, stop)?;
         if self.len() + tokens.len() > self.tokens_max {

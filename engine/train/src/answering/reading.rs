@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use fleetune_data::chat::episodes::offer_tools;
-use fleetune_data::chat::reply::{of_new_turn, with_any_function};
 use fleetune_data::sets::scored::conversation_of;
 use fleetune_data::{Conversation, Prompt, Question, ReplyContext, ReplyReader};
 use fleetune_model::generate::TextCodec;
@@ -69,7 +68,7 @@ impl<'a> Reading<'a> {
         let mut conversation = conversation.clone();
         offer_tools(&mut conversation, &tools.description().schemas);
         reading.context =
-            with_any_function(ReplyContext::of(&Question::Chat(conversation.clone())));
+            ReplyContext::of(&Question::Chat(conversation.clone())).with_any_function();
         let Prompt { prompt, columns: mut row, .. } = row();
         row.insert("prompt".into(), prompt);
         reading.with_tools = Some(Arc::new(ToolPrompt { conversation, row }));
@@ -94,6 +93,6 @@ impl<'a> Reading<'a> {
 
     /// Returns the reading of the turns after results, which continue no message of the prompt.
     pub(super) fn after_results(self) -> Self {
-        Self { context: of_new_turn(self.context), ..self }
+        Self { context: self.context.for_new_turn(), ..self }
     }
 }

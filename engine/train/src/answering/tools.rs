@@ -1,7 +1,6 @@
 //! Effects of a run's tools on its rows and rewards.
 
 use fleetune_data::chat::episodes::episode_of;
-use fleetune_data::chat::model_format::with_tools;
 use fleetune_data::{ModelFormat, Reply};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Recipe;
@@ -29,7 +28,7 @@ pub(crate) fn has_environment(work: &impl HasTools) -> bool {
 /// Returns the format in which rows get the schemas of the tools, if there are any.
 pub(crate) fn offering(format: ModelFormat, toolbox: Option<&Toolbox>) -> ModelFormat {
     match toolbox {
-        Some(toolbox) => with_tools(format, &toolbox.description().schemas),
+        Some(toolbox) => format.with_tools(&toolbox.description().schemas),
         None => format,
     }
 }

@@ -9,7 +9,6 @@ use fleetune_data::chat::episodes::{episode_of, turn_message};
 use fleetune_data::rows::spellings::Spellings;
 use fleetune_data::sets::class_columns::ClassColumns;
 use fleetune_data::sets::pair_cells::PairCells;
-use fleetune_data::sets::prompts::{prompt_at, spellings_of};
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -89,7 +88,7 @@ impl Rows {
             spellings: HashMap::new(),
         };
         // The first prompt has the names of the columns of all.
-        rows.unanswered(0, &prompt_at(&rows.prompts, 0)?.into_holder())?;
+        rows.unanswered(0, &rows.prompts.get(0)?.into_holder())?;
         if rows.keep == Keep::Pairs {
             rows.pairs = Some(Pairs::new(recipe, format, &rows.prompts)?);
         }
@@ -98,7 +97,7 @@ impl Rows {
 
     /// Reads the files again, so that the rows repeat each number as it is spelled there.
     pub(super) fn with_spellings(mut self) -> Result<Self> {
-        for (index, spellings) in spellings_of(&self.prompts)? {
+        for (index, spellings) in self.prompts.spellings()? {
             let renamed = spellings.renamed(|column| self.name_of(column).to_owned());
             self.spellings.insert(index, renamed);
         }
@@ -117,7 +116,7 @@ impl Rows {
         let scores = Rewarded { scores: vec![Some(0.0); self.rewards.len()], total: Some(0.0) };
         let mut lines = String::new();
         for index in 0..self.prompts.len() {
-            let prompt = prompt_at(&self.prompts, index)?.into_holder();
+            let prompt = self.prompts.get(index)?.into_holder();
             let replies = [" a", " b"].map(Reply::plain);
             lines += &match &self.pairs {
                 None => {

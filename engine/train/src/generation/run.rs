@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_model::decode::driver::Allocation;
 use fleetune_model::decode::{Request, ResidentAdapter};
@@ -162,10 +161,10 @@ impl Run<'_> {
             for (at, completion) in decoded.into_iter().enumerate() {
                 let index = output.done() + at / settings.group;
                 let (response, probability) = completion.into_response();
-                references.push(expected_at(prompts, index)?);
+                references.push(prompts.expected_at(index)?);
                 responses.push(response);
                 probabilities.push(probability);
-                asked.push(prompt_at(prompts, index)?.into_holder());
+                asked.push(prompts.get(index)?.into_holder());
             }
             let answers = Vec::from_iter(asked.into_iter().zip(&responses));
             let scores = match &mut rewards {
@@ -198,11 +197,11 @@ impl Run<'_> {
         let (mut asked, mut responses) = (Vec::new(), Vec::new());
         let mut references = Vec::new();
         for index in indices {
-            let prompt = prompt_at(&self.rows.prompts, index)?.into_holder();
+            let prompt = self.rows.prompts.get(index)?.into_holder();
             let response = pairs.competing(index, &prompt, &self.codec)?;
             if response.is_some() {
                 asked.push(prompt);
-                references.push(expected_at(&self.rows.prompts, index)?);
+                references.push(self.rows.prompts.expected_at(index)?);
             }
             responses.push(response);
         }
@@ -227,7 +226,7 @@ impl Run<'_> {
         answering: &mut Answering<'a>,
         observer: &mut dyn Observer,
     ) -> Result<()> {
-        let prompt = prompt_at(&self.rows.prompts, index)?;
+        let prompt = self.rows.prompts.get(index)?;
         let settings = &self.rows.online.generation;
         let reading = Reading::of_prompt(&self.codec, (&prompt, &self.settings), self.tools)?;
         let (reading, ids) =

@@ -30,34 +30,34 @@ pub struct AllRows {
     pub scorers: Option<RewardCheck>,
 }
 
-/// Does the work of [`Preflight::all_rows`], and also tells training rows from held-out ones.
-///
-/// # Errors
-/// Those of [`Preflight::all_rows`].
-pub fn read_all_rows(
-    preflight: &mut Preflight,
-    order: &TrainOrder,
-    shown: usize,
-) -> Result<AllRows> {
-    let tools = preflight.rows.tools.take();
-    preflight.rows = RowChecks::new(Extent::All, shown);
-    preflight.rows.tools = tools;
-    preflight.accepted = Memo::default();
-    let spec = &spec_of(&order.model)?;
-    let recipe = &setup::fitted_recipe(order, spec, None, &mut Notes::default())?;
-    let run = Run { order, recipe, spec, earlier: None };
-    let rows = preflight.rows.read(run, Extent::All)?;
-    let data = match &rows.loaded {
-        Ok(loaded) => Some(&loaded.data),
-        Err(why) if rows.report.problems.is_empty() => return Err(EngineError::input(why)),
-        Err(_) => None,
-    };
-    Ok(AllRows {
-        check: rows.report.clone(),
-        training: data.map(|data| data.stats()),
-        held_out: data.and_then(|data| data.held_out_stats()),
-        images: data.map_or(Ok(None), |data| data.image_counts())?,
-        rewards: preflight.rows.rewards(run, &rows)?,
-        scorers: preflight.rows.scorers(run, &rows)?,
-    })
+impl Preflight {
+    /// Reads all rows of a run, and returns their summary with the first `shown`, and the trial of
+    /// its built-in rewards. [`Self::training`] then judges all rows, and does not read them again.
+    ///
+    /// # Errors
+    /// If the recipe does not fit the model, or no row can be read. Unusable rows are part of the
+    /// summary.
+    pub fn all_rows(&mut self, order: &TrainOrder, shown: usize) -> Result<AllRows> {
+        let tools = self.rows.tools.take();
+        self.rows = RowChecks::new(Extent::All, shown);
+        self.rows.tools = tools;
+        self.accepted = Memo::default();
+        let spec = &spec_of(&order.model)?;
+        let recipe = &setup::fitted_recipe(order, spec, None, &mut Notes::default())?;
+        let run = Run { order, recipe, spec, earlier: None };
+        let rows = self.rows.read(run, Extent::All)?;
+        let data = match &rows.loaded {
+            Ok(loaded) => Some(&loaded.data),
+            Err(why) if rows.report.problems.is_empty() => return Err(EngineError::input(why)),
+            Err(_) => None,
+        };
+        Ok(AllRows {
+            check: rows.report.clone(),
+            training: data.map(|data| data.stats()),
+            held_out: data.and_then(|data| data.held_out_stats()),
+            images: data.map_or(Ok(None), |data| data.image_counts())?,
+            rewards: self.rows.rewards(run, &rows)?,
+            scorers: self.rows.scorers(run, &rows)?,
+        })
+    }
 }

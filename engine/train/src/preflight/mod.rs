@@ -21,14 +21,13 @@ pub mod training;
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_data::{DataCheck, ModelFormat};
+use fleetune_data::ModelFormat;
 use fleetune_model::{stop_tokens_of, write_stop_tokens};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
 
-use self::all_rows::{AllRows, read_all_rows};
 use self::headers::Headers;
 use self::images::ImageChecks;
 use self::memo::Memo;
@@ -38,7 +37,6 @@ pub use self::training::Checked;
 use self::training::UntrainedEnds;
 use crate::adapter_source::AdapterSource;
 use crate::encoder_scorer::EncoderScorer;
-use crate::reward_check::RewardCheck;
 use crate::tasks::{Candidate, EvalOptions};
 use crate::{EngineError, Result};
 
@@ -86,21 +84,6 @@ impl Preflight {
                 &mut self.untrained,
             )
         })
-    }
-
-    /// Reads all rows of a run, and returns their summary with the first `shown`, and the trial of
-    /// its built-in rewards. [`Self::training`] then judges all rows, and does not read them again.
-    ///
-    /// # Errors
-    /// If the recipe does not fit the model, or no row can be read. Unusable rows are part of the
-    /// summary.
-    pub fn all_rows(
-        &mut self,
-        order: &TrainOrder,
-        shown: usize,
-    ) -> Result<(DataCheck, Option<RewardCheck>)> {
-        let AllRows { check, rewards, .. } = read_all_rows(self, order, shown)?;
-        Ok((check, rewards))
     }
 
     /// Checks an evaluation, and returns the notes and warnings for the user.

@@ -97,24 +97,24 @@ impl Checked {
     pub fn generated_tokens_max(&self) -> Option<usize> {
         self.0.generated.as_ref().map(Rows::tokens_max)
     }
-}
 
-/// Returns the optimizer steps of a training, if the check has read all its rows.
-#[must_use]
-pub fn checked_steps(checked: &Checked) -> Option<u64> {
-    checked.0.steps_total
-}
+    /// Returns the optimizer steps of a training, if the check has read all its rows.
+    #[must_use]
+    pub fn steps_total(&self) -> Option<u64> {
+        self.0.steps_total
+    }
 
-/// Returns the trials of the built-in rewards and of the built-in scorers, with their made-up answers.
-#[must_use]
-pub fn checks_of(checked: &Checked) -> [Option<RewardCheck>; 2] {
-    checked.0.checks.clone()
-}
+    /// Returns the trials of the built-in rewards and of the built-in scorers, with their made-up answers.
+    #[must_use]
+    pub fn checks(&self) -> [Option<RewardCheck>; 2] {
+        self.0.checks.clone()
+    }
 
-/// Returns the labelled warnings that the log of the run lacks: those about rewards, scorers and images.
-#[must_use]
-pub fn unlogged_warnings(checked: &Checked) -> Vec<String> {
-    [checked.reward_warnings(), checked.0.image_warnings.as_slice()].concat()
+    /// Returns the labelled warnings that the log of the run lacks: those about rewards, scorers and images.
+    #[must_use]
+    pub fn unlogged_warnings(&self) -> Vec<String> {
+        [self.reward_warnings(), self.0.image_warnings.as_slice()].concat()
+    }
 }
 
 /// Whether a base never learned to write a token, by the rows that end with it.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use fleetune_rewards::tools::messages::{ToolReply, ToolRequest};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::RewardInput;
-use fleetune_shared::answers::with_episode;
 use fleetune_shared::episode::Episode;
 use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerRole};
 use serde_json::{Map, Value};
@@ -67,7 +66,7 @@ fn end_episode(answer: &mut RewardInput, episode: Episode) {
     let mut parts = answer.parts.clone().unwrap_or_default();
     (parts.reply, parts.raw, parts.tagged) =
         (answer.reply().into(), answer.raw().into(), answer.tagged().into());
-    answer.parts = Some(with_episode(parts, Some(episode)));
+    answer.parts = Some(parts.with_episode(Some(episode)));
 }
 
 /// Calls `reset` with a row, and then `get_reward`.

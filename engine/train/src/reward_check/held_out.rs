@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
 use fleetune_rewards::Builtins;
 use fleetune_rewards::text_scores::References;
@@ -36,9 +35,9 @@ pub(crate) fn check_held_out(recipe: &Recipe, held_out: Option<&Prompts>) -> Res
     };
     let builtins = Builtins::new(rewards)?;
     for i in 0..prompts.len() {
-        let prompt = prompt_at(prompts, i)?.into_holder();
+        let prompt = prompts.get(i)?.into_holder();
         let request = request(made_up(&prompt, rewards, None, Markup::default())?.iter());
-        let expected = expected_at(prompts, i)?;
+        let expected = prompts.expected_at(i)?;
         for (index, reward) in rewards.iter().enumerate() {
             let is_scored = match reward.text_score() {
                 // Loading the prompts has refused unusable references.
@@ -70,7 +69,7 @@ pub(crate) fn try_held_out(
     if lacking.is_empty() {
         return Ok(());
     }
-    let first = prompt_at(held_out, 0)?.into_holder();
+    let first = held_out.get(0)?.into_holder();
     let sentence = &made_up(&first, rewards, None, Markup::default())?[1];
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
     let sent = relayed(&request, rewards.iter()).map_err(EngineError::from)?;
@@ -81,7 +80,7 @@ pub(crate) fn try_held_out(
 fn filled_columns(prompts: &Prompts) -> Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for i in spread(prompts) {
-        let cells = prompt_at(prompts, i)?.into_holder().columns.into_iter();
+        let cells = prompts.get(i)?.into_holder().columns.into_iter();
         names.extend(cells.filter(|(_, cell)| !cell.is_null()).map(|(name, _)| name));
     }
     Ok(names)

@@ -7,7 +7,6 @@ pub mod environments;
 mod held_out;
 mod references;
 
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::Builtins;
 use fleetune_shared::recipe::reward::{Builtin, Extract};
@@ -81,9 +80,9 @@ impl RewardCheck {
             held_out.flat_map(|set| spread(set).map(move |i| ("validation row", set, i, false)));
         let trials = first.chain(train).chain(held_out).map(|(title, prompts, i, is_shown)| {
             let place = format!("{title} {}", i + 1);
-            let expected = expected_at(prompts, i)?;
+            let expected = prompts.expected_at(i)?;
             Ok(Trial {
-                prompt: prompt_at(prompts, i)?.into_holder(),
+                prompt: prompts.get(i)?.into_holder(),
                 expected,
                 place,
                 shown_as: is_shown.then_some(i + 1),

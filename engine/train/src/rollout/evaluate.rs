@@ -1,7 +1,6 @@
 //! Rewards of answers to held-out prompts.
 
 use fleetune_data::Prompts;
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Algorithm, KlEstimator, eval_metric_name};
@@ -35,8 +34,8 @@ pub(super) fn evaluate(
     for chunk in chunks {
         let draw = |index: &usize| {
             let seed = seed_of([context.recipe.seed, 0, 0, *index as u64]);
-            let expected = expected_at(prompts, *index)?;
-            Ok(Draw { prompt: prompt_at(prompts, *index)?, expected, seed })
+            let expected = prompts.expected_at(*index)?;
+            Ok(Draw { prompt: prompts.get(*index)?, expected, seed })
         };
         let draws = chunk.iter().map(draw).collect::<Result<Vec<_>>>()?;
         let mut found =

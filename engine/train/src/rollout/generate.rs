@@ -1,6 +1,5 @@
 //! One generation: choice of its prompts, and replacement of groups that teach nothing.
 
-use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Cursor, epoch_order};
 use fleetune_model::Model;
 
@@ -43,8 +42,8 @@ impl PromptOrder {
         cursor.position += count;
         let draw = |index: &usize| {
             let seed = seed_of([recipe.seed, step, epoch, *index as u64]);
-            let expected = expected_at(prompts, *index)?;
-            Ok(Draw { prompt: prompt_at(prompts, *index)?, expected, seed })
+            let expected = prompts.expected_at(*index)?;
+            Ok(Draw { prompt: prompts.get(*index)?, expected, seed })
         };
         self.order[position..cursor.position].iter().map(draw).collect()
     }

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use fleetune_compute::memory;
 use fleetune_data::Prompts;
 use fleetune_data::sets::images::prompts_have_images;
-use fleetune_data::sets::prompts::prompt_at;
 use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::Request;
 use fleetune_model::decode::driver::{Allocation, Driver};
@@ -97,7 +96,7 @@ fn longest_if_images(prompts: &Prompts, count: usize) -> Result<Vec<Tokens>> {
     indices.sort_by_key(|index| Reverse(prompts.tokens_of(*index)));
     let mut longest = Vec::new();
     for index in indices.into_iter().take(count) {
-        longest.push(prompt_at(prompts, index)?.map(|prompt| prompt.input_ids));
+        longest.push(prompts.get(index)?.map(|prompt| prompt.input_ids));
     }
     Ok(longest)
 }

@@ -1,7 +1,6 @@
 //! Metrics and samples of scored answers.
 
 use fleetune_rewards::externals::judge_prompt::text_of;
-use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::episode::transcript;
 use fleetune_shared::recipe::Algorithm;
 use fleetune_shared::tool_use::ToolCounts;
@@ -69,7 +68,7 @@ pub(super) fn described(context: &Context<'_>, scored: &Scored) -> SampleAnswer 
     let has_advantage = matches!(context.online.algorithm, Algorithm::Grpo(_) | Algorithm::Rloo(_));
     SampleAnswer {
         prompt: text_of(last_message.unwrap_or(prompt)),
-        completion: match episode_of_input(&scored.input) {
+        completion: match scored.input.episode() {
             Some(episode) => transcript(&episode.messages),
             None => scored.input.raw().to_owned(),
         },

@@ -1,11 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
 use fleetune_data::encoding::prompt_id::PromptId;
-use fleetune_data::sets::dataset::{keep_pairs_whole, needed_split};
 use fleetune_data::sets::images::prompts_have_images;
-use fleetune_data::sets::inspection::{with_result_order, with_split};
 use fleetune_data::sets::overlap::trained_ids;
-use fleetune_data::sets::prompts::rows_of_prompts;
 use fleetune_data::sets::split::Split;
 use fleetune_data::sets::style::{style_of_prompts, style_of_rows};
 use fleetune_data::stored::ResultOrder;
@@ -55,7 +52,7 @@ impl TrainingData {
             return Ok(Self::Commands);
         }
         let mut read = |(rules, order): (RowRules, ResultOrder), split: Split| -> Result<Self> {
-            let source = with_result_order(with_split(source, split), order);
+            let source = source.with_split(split).with_result_order(order);
             let inspection = inspection.as_deref_mut();
             if let Some(online) = recipe.objective.online().cloned() {
                 let PromptSets { train, held_out } = source.prompts(rules, inspection)?;
@@ -79,22 +76,22 @@ impl TrainingData {
                 return read(rules, Split::ByRows);
             }
             let message = "`test_split_size` holds out the same rows as the earlier version that began this run";
-            let released = [Split::ByPrompts, Split::ByRows, Split::AlwaysByPrompts];
-            let ways = (Split::ByTasks, &released[..], message);
+            let former = [Split::ByPrompts, Split::ByRows, Split::AlwaysByPrompts];
+            let ways = (Split::ByTasks, &former[..], message);
             let read_split = |split: Split, _: &mut dyn Observer| read(rules, split);
             stored::data(ways, read_split, Self::hash, earlier, observer)
         };
-        // Release da1a9e7 had the current rules, but not the current order.
-        let released = [RowRules::Current, RowRules::Third, RowRules::Previous, RowRules::Legacy]
-            .map(|rules| (rules, ResultOrder::AsGiven));
+        let former = RowRules::of_releases();
         let message = "rows are rendered as by the earlier version that began this run";
-        stored::data((current, &released, message), load, Self::hash, earlier, observer)
+        stored::data((current, &former, message), load, Self::hash, earlier, observer)
     }
 
     /// Lets both rows of each pair compute their prompt.
     pub(super) fn keep_pairs_whole(&mut self) {
         if let Self::Rows(rows) = self {
-            std::iter::once(&mut rows.train).chain(&mut rows.held_out).for_each(keep_pairs_whole);
+            std::iter::once(&mut rows.train)
+                .chain(&mut rows.held_out)
+                .for_each(Dataset::keep_pairs_whole);
         }
     }
 
@@ -121,7 +118,7 @@ impl TrainingData {
     pub(crate) fn training_rows(&self) -> Option<&Dataset> {
         match self {
             Self::Rows(rows) => Some(&rows.train),
-            Self::Prompts(prompts) => Some(rows_of_prompts(&prompts.train)),
+            Self::Prompts(prompts) => Some(prompts.train.rows()),
             Self::Commands => None,
         }
     }
@@ -130,7 +127,7 @@ impl TrainingData {
     pub(crate) fn held_out_rows(&self) -> Option<&Dataset> {
         match self {
             Self::Rows(rows) => rows.held_out.as_ref(),
-            Self::Prompts(prompts) => prompts.held_out.as_ref().map(rows_of_prompts),
+            Self::Prompts(prompts) => prompts.held_out.as_ref().map(Prompts::rows),
             Self::Commands => None,
         }
     }
@@ -142,7 +139,7 @@ impl TrainingData {
 
     /// Returns the rule that a version must know to leave the same training rows.
     pub(crate) fn needed_split(&self) -> Split {
-        self.training_rows().map_or(Split::ByRows, needed_split)
+        self.training_rows().map_or(Split::ByRows, Dataset::needed_split)
     }
 
     /// Returns the statistics of the training data.

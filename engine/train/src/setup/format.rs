@@ -3,10 +3,6 @@
 use std::path::Path;
 
 use fleetune_data::chat::model_format::learnable::LearnableTokens;
-use fleetune_data::chat::model_format::{
-    keeping_image_settings, with_image_options, with_verbatim_template,
-};
-use fleetune_data::sets::dataset::{has_token, taught_classes};
 use fleetune_data::{ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
@@ -68,11 +64,13 @@ pub(crate) fn with_data(
             Inheritance::OtherTextPrompts => {
                 resolve(order, recipe, inherited(order), observer)?.map(with_other_text_prompts)
             }
-            Inheritance::Nothing => Some(ModelFormat::as_released(&order.model, &recipe.data)?),
+            Inheritance::Nothing => {
+                Some(ModelFormat::without_inheritance(&order.model, &recipe.data)?)
+            }
         };
         let format = match (format, template) {
             (Some(format), Some(path)) if !matches!(rules, Inheritance::Current) => {
-                Some(with_verbatim_template(format, path)?)
+                Some(format.with_verbatim_template(path)?)
             }
             (format, _) => format,
         };
@@ -93,7 +91,7 @@ pub(crate) fn with_data(
         if let (Objective::Sft(_), TrainingData::Rows(rows), Some(format)) =
             (&recipe.objective, &data, &format)
         {
-            of_rows.layout = taught_classes(&rows.train, &format.prompting().layout);
+            of_rows.layout = rows.train.taught_classes(&format.prompting().layout);
         }
         let inherited =
             format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
@@ -102,13 +100,13 @@ pub(crate) fn with_data(
     };
     let message =
         "tokenizer and chat template are read as by the earlier version that began this run";
-    let mut released = Vec::from_iter(template.map(|_| Inheritance::MarkedTemplate));
-    released.extend([
+    let mut former = Vec::from_iter(template.map(|_| Inheritance::MarkedTemplate));
+    former.extend([
         Inheritance::SpelledTokens,
         Inheritance::OtherTextPrompts,
         Inheritance::Nothing,
     ]);
-    let ways = (Inheritance::Current, &released[..], message);
+    let ways = (Inheritance::Current, &former[..], message);
     let (format, data) = stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
     let is_whole = inspection.is_none_or(|it| !it.is_partial());
     for notice in check_references(recipe, format.as_ref(), &data, is_whole)? {
@@ -130,7 +128,7 @@ fn with_text_tokens(
         tokens.remove_untaught(|id| data.training_rows().is_some_and(|it| it.teaches(id)));
     let format = tokens.apply(format);
     // The result spells an untaught token out in its prompts, so the rows must do that too.
-    let occurs = |rows: &Dataset| untaught.iter().any(|id| has_token(rows, *id));
+    let occurs = |rows: &Dataset| untaught.iter().any(|id| rows.has_token(*id));
     if data.training_rows().is_some_and(occurs) || data.held_out_rows().is_some_and(occurs) {
         data = read(Some(&format))?;
     }
@@ -204,14 +202,14 @@ fn resolve(
             adapter.display()
         )));
     }
-    Ok(format.map(|it| with_image_options(it, &recipe.image_options())).transpose()?)
+    Ok(format.map(|it| it.with_image_options(&recipe.image_options())).transpose()?)
 }
 
 /// Returns the files that keep the format in every checkpoint and in the result.
 pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
     let adds_tokens = recipe.keys().adds_tokens();
     let files = format.map(|format| match recipe.vision() {
-        Some(_) => keeping_image_settings(format.clone()).files(adds_tokens),
+        Some(_) => format.clone().keeping_image_settings().files(adds_tokens),
         None => format.files(adds_tokens),
     });
     Ok(files.transpose()?.unwrap_or_default())

@@ -1,7 +1,6 @@
 //! Whether a run has images, and so needs the model's tower.
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::sets::images::{ImageCounts, has_images};
 use fleetune_shared::recipe::settings::images::first_image_key;
 use fleetune_shared::vision::Vision;
@@ -43,7 +42,7 @@ pub(super) fn vision(
         return Ok(None);
     }
     let missing = || EngineError::input("images need the model's tokenizer and processor files");
-    Ok(Some(vision_of(format.ok_or_else(missing)?)?))
+    Ok(Some(format.ok_or_else(missing)?.vision()?))
 }
 
 impl TrainingData {

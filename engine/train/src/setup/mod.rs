@@ -19,7 +19,6 @@ use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
 use fleetune_estimate::HostMemory;
 use fleetune_estimate::run_plan::{RunPlan, has_terms_per_pass};
-use fleetune_model::decoder::set_training_products;
 use fleetune_model::train_tower::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -197,7 +196,7 @@ impl Setup {
         if sample_answers.is_none() && has_sample_answers(&recipe) {
             observer.notice(Notice::note("without a tokenizer, the run gives no sample answers"));
         }
-        set_training_products(&mut model, products);
+        model.set_training_products(products);
         model.memory_plan = plan.activations;
         model.move_to_device(ops.clone()).map_err(explain)?;
         if recipe.vision().is_some() {

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::{seeing_like, vision_of, with_template};
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting, RecipeKeys};
 use fleetune_shared::vision::Vision;
@@ -38,7 +37,7 @@ impl Asking {
             && base.tokenizer().chat_template().is_none()
             && base.tokenizer().vocab_size() == self.vocab_size
         {
-            base = with_template(base, source, path)?;
+            base = base.with_template(source, path)?;
         }
         let mut prompting = self.prompting.clone();
         // Of the styles only chat is passed on, so that both get a text prompt in the same form.
@@ -47,7 +46,7 @@ impl Asking {
             prompting.plain_prompts = false;
         }
         Ok(match &self.vision {
-            Some(vision) => seeing_like(base, vision).with(prompting),
+            Some(vision) => base.seeing_like(vision).with(prompting),
             None => base.with(prompting),
         })
     }
@@ -68,8 +67,7 @@ pub fn ask_base_like(
     (rows, scratch): (&Path, &Path),
     options: &mut EvalOptions,
 ) -> Result<bool> {
-    let asked =
-        Asking::of(result, vision_of(result).ok()).applied_to(base.clone())?.with(requested);
+    let asked = Asking::of(result, result.vision().ok()).applied_to(base.clone())?.with(requested);
     let wanted = digest_of_prompts(rows, &asked, options)?;
     if asks_like((&asked, wanted), base, rows, options)? {
         return Ok(true);
@@ -105,7 +103,7 @@ fn asks_like(
 ) -> Result<bool> {
     let format = options.format(base.clone())?;
     // Rows that the base cannot read without the result's template are no error of the user.
-    Ok(vision_of(asked).ok() == vision_of(&format).ok()
+    Ok(asked.vision().ok() == format.vision().ok()
         && digest_of_prompts(rows, &format, options).is_ok_and(|found| found == wanted))
 }
 

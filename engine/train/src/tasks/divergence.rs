@@ -4,7 +4,6 @@ use fleetune_compute::memory;
 use fleetune_data::batch::TokenRow;
 use fleetune_data::chat::episodes::episode_of;
 use fleetune_model::Model;
-use fleetune_model::generate::adapted::log_likelihoods;
 use fleetune_model::generate::{AdaptedModel, Response};
 use fleetune_shared::phase::Phase;
 
@@ -48,7 +47,7 @@ pub(super) fn kl_divergence(
         let mut sum = 0.0;
         for row in &rows {
             let weights = AdaptedModel { model, adapter: None };
-            sum += log_likelihoods(weights, std::slice::from_ref(row), 0)?[0].sum;
+            sum += weights.log_likelihoods(std::slice::from_ref(row), 0)?[0].sum;
             memory::check()?;
             phase.advance();
             Halt::if_requested(observer)?;

@@ -4,11 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use fleetune_data::batch::TokenRow;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::encoding::choices::AnswerForm;
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, ModelFormat, Question};
-use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
 use fleetune_model::generate::{Likelihood, TextCodec};
 use fleetune_shared::ModelSpec;
 use fleetune_shared::score_rules::Correction;
@@ -62,7 +60,7 @@ impl Encoded {
                 checked => checked.map_err(at(&item))?,
             }
         }
-        let prompt = item.question.as_ref().map(|it| prompt_tokens(codec, item.asked(it), None));
+        let prompt = item.question.as_ref().map(|it| codec.prompt(item.asked(it), None));
         let prompt = prompt.transpose().map_err(at(&item))?;
         if let Some(tokens) = prompt.as_ref().map(|prompt| prompt.len())
             && tokens + max_new_tokens.min(1) > context
@@ -131,7 +129,7 @@ impl Encoded {
         if !matches!(context, Question::Chat(_)) {
             return Ok(self.item.classes.as_ref().is_some_and(|it| it.form.has_end));
         }
-        let prompt = prompt_tokens(codec, self.item.asked(context), None)?;
+        let prompt = codec.prompt(self.item.asked(context), None)?;
         let bare = codec.tokenizer().encode(&choices[*answer])?;
         Ok(rows[*answer].input_ids != [prompt.ids(), &bare[..]].concat())
     }
@@ -201,7 +199,7 @@ pub(super) fn size_hint(item: &Item, format: &ModelFormat) -> Result<String> {
     if item.images.is_empty() {
         return Ok(String::new());
     }
-    let key = vision_of(format)?.processor.size_key();
+    let key = format.vision()?.processor.size_key();
     Ok(key
         .map(|key| format!("; the recipe's `{key}` makes its images smaller"))
         .unwrap_or_default())
@@ -230,7 +228,7 @@ fn rows_of(
     codec: &TextCodec,
     spec: &ModelSpec,
 ) -> Result<Vec<TokenRow>> {
-    let encoder = encoder_of(codec);
+    let encoder = codec.encoder();
     if let Some((text, tokens)) = item.plain_text().zip(item.block_tokens) {
         return Ok(encoder.blocks(text, spec, tokens)?);
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
 use fleetune_compute::ops::Backend;
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_estimate::EvalSizing;
 use fleetune_estimate::tower::tower_inference_bytes;
@@ -135,7 +134,7 @@ impl Candidate {
         let formats = formats.collect::<Result<Vec<_>, _>>()?;
         let first = formats.iter().flatten().next().unwrap_or(&base);
         // The adapter reports why it takes no images, if the rows have any.
-        let base = Asking::of(first, vision_of(first).ok()).applied_to(base)?;
+        let base = Asking::of(first, first.vision().ok()).applied_to(base)?;
         let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
             Self::read(adapter.clone(), own.unwrap_or_else(|| base.clone()), order, options)
         };
@@ -358,7 +357,7 @@ impl<'a> Evaluator<'a> {
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
         let mut tower = 0;
         if tasks.survey.has_images {
-            let vision = vision_of(codec.format())?;
+            let vision = codec.format().vision()?;
             tower =
                 tower_inference_bytes(&spec, &vision, tokens, order.quantization, order.device).0;
         }

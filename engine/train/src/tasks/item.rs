@@ -3,11 +3,8 @@
 use std::sync::Arc;
 
 use fleetune_data::chat::images::images_of;
-use fleetune_data::encoding::asked::{
-    Grades, TaskRow, layout_of_reader, read_task, with_tool_turns,
-};
+use fleetune_data::encoding::asked::{Grades, TaskRow, with_tool_turns};
 use fleetune_data::encoding::choices::AnswerForm;
-use fleetune_data::encoding::example::text_of_example;
 use fleetune_data::encoding::expected::expected_column;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
@@ -142,7 +139,7 @@ impl Item {
     /// Reads a row.
     pub(super) fn read(reader: &RowReader, row: &Row, scoring: Scoring) -> Result<Self, String> {
         let Scoring { has_rewards, has_scorers } = scoring;
-        let task = read_task(reader, row)?;
+        let task = reader.read_task(row)?;
         let prompt_id = PromptId::of_task(&task);
         let (asked, grades) = match task {
             TaskRow::Text(cell, unread) => {
@@ -165,7 +162,7 @@ impl Item {
             ..
         } = *asked;
         let template =
-            if by_layout { layout_of_reader(reader).completion_template.as_deref() } else { None };
+            if by_layout { reader.layout().completion_template.as_deref() } else { None };
         let is_learned = example.as_ref().is_some_and(|it| it.left_out().is_none());
         let written = references_in(row.values());
         let images = question.iter().flat_map(images_of).map(|image| {
@@ -319,7 +316,7 @@ impl Item {
     pub(super) fn plain_text(&self) -> Option<&str> {
         match self.texts.as_ref().filter(|_| self.question.is_none())? {
             Texts::Bare(text) => Some(text),
-            Texts::Example(example) => text_of_example(example),
+            Texts::Example(example) => example.plain_text(),
             Texts::Choices { .. } => None,
         }
     }

@@ -6,12 +6,10 @@ use fleetune_analysis::spoiled::Spoiler;
 use fleetune_compute::memory;
 use fleetune_data::Question;
 use fleetune_data::batch::TokenRow;
-use fleetune_data::chat::tokenizer::normalised;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::End;
 use fleetune_model::decode::driver::Allocation;
-use fleetune_model::generate::adapted::log_likelihoods;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::DecodeLimits;
@@ -111,7 +109,9 @@ impl Measurement<'_> {
         for (index, (task, (texts, rows))) in measured().enumerate() {
             let found = match &cached {
                 Some(cached) => cached[index].clone(),
-                None => log_likelihoods(self.weights, rows, self.choice_tokens)
+                None => self
+                    .weights
+                    .log_likelihoods(rows, self.choice_tokens)
                     .map_err(at(&task.item))?,
             };
             scores.count_texts(texts, &found);
@@ -133,7 +133,7 @@ impl Measurement<'_> {
     ) -> Result<Vec<Answered>, Halt> {
         let mut generated = self.generate(tasks, shared, advance)?.into_iter().peekable();
         let learnable =
-            |text: &str| -> Result<String> { Ok(normalised(self.codec.tokenizer(), text)?) };
+            |text: &str| -> Result<String> { Ok(self.codec.tokenizer().normalised(text)?) };
         let mut answers = Vec::new();
         for (task, encoded @ Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
             let mut response = generated.next_if(|it| it.0 == task).map(|it| it.1);

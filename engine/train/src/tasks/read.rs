@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_data::encoding::asked::{layout_of_reader, use_class_names};
 use fleetune_data::encoding::empty_prompts::EmptyPrompts;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
@@ -13,7 +12,6 @@ use fleetune_data::sets::mixture::sample;
 use fleetune_data::sets::overlap::RowIds;
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_model::generate::TextCodec;
-use fleetune_model::generate::codec::encoder_of;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::settings::tools::HasTools;
@@ -151,9 +149,9 @@ impl TaskSet {
         let fewshot = fewshot.map(Arc::new);
         let scoring @ Scoring { has_rewards, .. } = options.scoring();
         let mut reader = if has_rewards { rows.for_rewards() } else { rows };
-        let of_classes = use_class_names(&mut reader, path)?;
+        let of_classes = reader.use_class_names(path)?;
         let limit = options.limit.unwrap_or(usize::MAX);
-        let of_file = file_options(options).for_layout(layout_of_reader(&reader));
+        let of_file = file_options(options).for_layout(reader.layout());
         let mut source =
             Source { block_tokens: options.block_tokens, ..Source::new(path, of_file, limit) };
         if let Some(wanted) = options.sample {
@@ -166,7 +164,7 @@ impl TaskSet {
             source.drawn = Some(sample(all, wanted.get().min(all), None));
         }
         let (mut row_ids, mut asked) = (RowIds::default(), Vec::new());
-        let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(layout_of_reader(&reader)));
+        let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(reader.layout()));
         survey.fewshot_bytes = fewshot.as_deref().map_or(0, Fewshot::text_bytes);
         let mut has_tool_turns = false;
         let read = |row: &Row| {
@@ -252,7 +250,7 @@ impl TaskSet {
         self.for_each(|item| {
             if let Some(text) = item.plain_text().filter(|_| !is_cut) {
                 fleetune_shared::progress::advance();
-                let blocks = encoder_of(codec).blocks(text, spec, tokens);
+                let blocks = codec.encoder().blocks(text, spec, tokens);
                 is_cut = blocks.map_err(EngineError::from).map_err(at(&item))?.len() > 1;
             }
             Ok(())

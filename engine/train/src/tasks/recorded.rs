@@ -12,8 +12,7 @@ use fleetune_data::{
     ScoredTexts,
 };
 use fleetune_model::generate::TextCodec;
-use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
-use fleetune_shared::{ModelSpec, Recipe};
+use fleetune_shared::{ModelSpec, Recipe, RewardInput};
 use fleetune_test_support::{RecordedTokens, token_models};
 use serde_json::{Value, json};
 
@@ -98,7 +97,12 @@ impl Case<'_> {
         let prompt = data.prompts(RowRules::Current, None)?.train.get(0)?;
         let Some(answer) = answer else { return Ok(shown_ids(&prompt.input_ids)) };
         let texts = ScoredTexts::new(&recipe.data, Some(format.tokenizer()), self.spec)?;
-        Ok(shown_ids(&texts.ids(&prompt, answer, &[9])?))
+        let answer = RewardInput {
+            completion: answer.into(),
+            completion_ids: vec![9],
+            ..RewardInput::default()
+        };
+        Ok(shown_ids(&texts.ids_of(&prompt, &answer)?))
     }
 
     /// Returns the rows whose likelihoods are measured, and the prompt that is answered.
@@ -116,7 +120,7 @@ impl Case<'_> {
     fn requested(&self, row: &Value) -> Shown {
         let format = self.trained()?;
         let question = RowReader::of(&format)?.question(row.as_object().unwrap())?;
-        Ok(shown_ids(&TextCodec::of(format, self.spec)?.prompt(&question)?))
+        Ok(shown_ids(&TextCodec::of(format, self.spec)?.prompt(question, None)?))
     }
 
     fn uses_of_row(&self, row: &Value) -> Vec<(&'static str, Shown)> {
@@ -160,17 +164,17 @@ impl Case<'_> {
     fn uses_of_text(&self, text: &str) -> Vec<(&'static str, Shown)> {
         let codec = TextCodec::of(self.trained().unwrap(), self.spec).unwrap();
         let chat = Question::Chat(Conversation::question(text));
-        let new_turn = prompt_tokens(&codec, chat.clone(), Some(PromptEnd::NewTurn));
+        let new_turn = codec.prompt(chat.clone(), Some(PromptEnd::NewTurn));
         let literal = Question::Literal(text.into());
         let prompts = [
-            ("chat", new_turn.map(Tokens::into_holder)),
-            ("Question::Chat", codec.prompt(&chat)),
-            ("Question::Text", codec.prompt(&Question::Text(text.into()))),
-            ("Question::Literal", codec.prompt(&literal)),
-            ("text_prompt", codec.prompt(&literal)),
+            ("chat", new_turn),
+            ("Question::Chat", codec.prompt(chat, None)),
+            ("Question::Text", codec.prompt(Question::Text(text.into()), None)),
+            ("Question::Literal", codec.prompt(literal.clone(), None)),
+            ("text_prompt", codec.prompt(literal.clone(), None)),
         ];
         let mut uses = Vec::from(prompts.map(|(name, ids)| (name, Ok(shown_ids(&ids.unwrap())))));
-        let row = encoder_of(&codec).continuation(&literal, " a").unwrap().into_holder();
+        let row = codec.encoder().continuation(&literal, " a").unwrap().into_holder();
         uses.push(("continuation", Ok(shown_rows(&[row]))));
         uses
     }

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek, Write};
 
-use fleetune_analysis::answers::{scored_values, spoiled_rows, tool_counts};
+use fleetune_analysis::answers::tool_counts;
 use fleetune_analysis::labels::MACRO_F1;
 use fleetune_analysis::spoiled::SpoiledRows;
 use fleetune_analysis::tool_use::{ToolCounts, is_tool_metric};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::tokens::ImageRun;
 use fleetune_model::generate::{End, TextCodec};
 use fleetune_shared::score_rules::Correction;
@@ -163,7 +162,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         self.lines.rewind().map_err(storage_error)?;
         let answers = Answers::read(BufReader::new(self.lines), None).map_err(storage_error)?;
         let of_labels = answers.analysis().labels.as_ref().map(|it| (MACRO_F1, it.macro_f1));
-        let [mut values, of_rewards] = scored_values(&answers);
+        let [mut values, of_rewards] = answers.scored_values();
         for (name, value) in self.scores.values().into_iter().chain(of_labels) {
             // `exact_match` can be among the scorers.
             if values.iter().all(|(own, _)| own != name) {
@@ -174,13 +173,13 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         let tool_counts = tool_counts(&answers);
         values.extend(tool_counts.metrics().map(|(name, value)| (name.to_owned(), value)));
         let digest = self.digest.finalize();
-        let vision = if self.has_images { Some(vision_of(self.codec.format())?) } else { None };
+        let vision = if self.has_images { Some(self.codec.format().vision()?) } else { None };
         Ok(Report {
             rows: self.rows,
             values,
             asking: Asking::of(self.codec.format(), vision),
             digest,
-            spoiled: spoiled_rows(&answers),
+            spoiled: answers.spoiled_rows(),
             corrections: self.corrections,
             tool_counts,
         })

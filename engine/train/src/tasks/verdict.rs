@@ -1,6 +1,5 @@
 //! Comparison of a reply with what its row expects.
 
-use fleetune_data::chat::tokenizer::normalised;
 use fleetune_data::{Markup, Reply};
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::labels::{Label, LabelSet};
@@ -68,7 +67,7 @@ impl Verdict {
 /// Returns whether `reply` is right for a row whose answer was read back from its tokens as `expected`.
 pub(crate) fn is_right_reply(expected: &Reply, reply: &Reply, codec: &TextCodec) -> Result<bool> {
     let message = json!({"content": expected.content, "tool_calls": expected.tool_calls()});
-    let learnable = |text: &str| Ok(normalised(codec.tokenizer(), text)?);
+    let learnable = |text: &str| Ok(codec.tokenizer().normalised(text)?);
     Ok(Verdict::of(&Expected::Message(message), reply, codec.markup(), &learnable)?.is_correct)
 }
 

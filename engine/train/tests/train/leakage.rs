@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::sets::inspection::{with_result_order, with_split};
 use fleetune_data::sets::split::Split;
 use fleetune_data::stored::ResultOrder;
 use fleetune_data::{ModelFormat, RecipeData, RowRules};
@@ -81,7 +80,7 @@ fn resumed_from_release(mut run: Scenario, split: Split) -> (usize, String) {
     let recipe = run.order.recipe.clone().fit_model(&spec).unwrap();
     let format = ModelFormat::resolve(&run.order.model, None, Some(&recipe.data)).unwrap();
     let source = RecipeData::new(&run.order.data, &recipe, &spec, Some(&format));
-    let source = with_result_order(with_split(source, split), ResultOrder::AsGiven);
+    let source = source.with_split(split).with_result_order(ResultOrder::AsGiven);
     let released = source.rows(RowRules::Current, None).unwrap();
 
     let checkpoint = run.order.out.join("checkpoint-1");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_compute::Result;
+use fleetune_data::batch::TokenRow;
 use fleetune_data::{IGNORED, Row};
 use fleetune_model::generate::{AdaptedModel, LoadedAdapter};
 use fleetune_model::{Model, adapter};
@@ -71,13 +72,13 @@ fn the_divergence_is_that_of_the_samples_from_the_initial_adapter() {
         let prompt: Vec<u32> = serde_json::from_value(answer["prompt_token_ids"].clone()).unwrap();
         let mut labels = vec![IGNORED; prompt.len()];
         labels.extend(ids.iter().copied().map(i64::from));
-        Row { input_ids: [prompt, ids.clone()].concat(), labels }
+        TokenRow::from(Row { input_ids: [prompt, ids.clone()].concat(), labels })
     }));
     let model = Model::load(&run.order.model).unwrap();
     let [own, reference] = [&run, &first].map(|it| {
         let loaded = LoadedAdapter::new(&model, adapter::load(&it.order.out).unwrap()).unwrap();
         let weights = AdaptedModel { model: &model, adapter: Some(&loaded) };
-        rows.iter().map(|row| weights.log_likelihood(row).unwrap().sum).sum::<f64>()
+        weights.log_likelihoods(&rows, 0).unwrap().iter().map(|it| it.sum).sum::<f64>()
     });
     let (found, expected) = (samples.steps[1].extra[KL], (own - reference) / rows.len() as f64);
     assert!(expected.abs() > 1e-3 && (found - expected).abs() < 1e-4, "{found} {expected}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fleetune_data::check_with_prompts;
+use fleetune_data::sets::preview::measure_rows;
 use fleetune_model::generate::Generator;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{Device, EvalOrder, TrainerEvent};
@@ -120,7 +120,7 @@ fn a_check_reports_each_problem_once_and_goes_on() {
     let check = |name: &str, text: &str| {
         let (_folder, path) = file(name, text);
         let run = Scenario::new(&model, &path, json!({"dataset_format": "auto"}));
-        let checked = check_with_prompts(&run.order, &spec, None, 0).unwrap().0;
+        let checked = measure_rows(&run.order, &spec, 1000, &[]).unwrap().check;
         (checked.stats.rows, checked.problems.len())
     };
     let good = "{\"text\": \"a b\"}\n";
@@ -256,7 +256,7 @@ fn a_result_shortens_long_prompts_and_leaves_out_what_stays_too_long() {
     assert_eq!(format.prompting().layout.shorten_prompts_to, Some(80));
     let reader = fleetune_data::RowReader::of(format).unwrap();
     let question = reader.question(row(&long, "Yes").as_object().unwrap()).unwrap();
-    assert!((70..=80).contains(&model.codec().prompt(&question).unwrap().len()));
+    assert!((70..=80).contains(&model.codec().prompt(question, None).unwrap().len()));
 
     let text = json!({"text": long}).to_string();
     let (_tasks, tasks) = file("tasks.jsonl", &text);

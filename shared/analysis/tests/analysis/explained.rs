@@ -1,6 +1,5 @@
 //! Intervals, tests and baselines of any score against SciPy (`explained.py`), and marked rows.
 
-use fleetune_analysis::answers::scored_values;
 use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::marks::{Marks, Span};
 use fleetune_analysis::score::{Score, Summary};
@@ -162,7 +161,7 @@ fn the_values_of_scorers_are_apart_from_those_of_rewards() {
     let line = r#"{"answer": "", "scores": {"reward": 0.5, "none": null, "a": 1}, "reward": 2,
         "rewards": {"length": -0.0}}"#;
     assert_eq!(
-        format!("{:?}", scored_values(&read(&line.replace('\n', "")))),
+        format!("{:?}", read(&line.replace('\n', "")).scored_values()),
         r#"[[("reward", 0.5), ("a", 1.0)], [("reward", 2.0), ("rewards/length/mean", 0.0)]]"#
     );
 }

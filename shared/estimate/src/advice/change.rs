@@ -135,15 +135,15 @@ impl Change {
         }
         file
     }
-}
 
-/// Returns [`Change::keys`] for the recipe `file`, with `null` for those of its keys that the change removes.
-#[must_use]
-pub fn advised_keys(change: Change, file: &RecipeKeys) -> String {
-    let after = change.apply_to(file.clone());
-    let removed =
-        Key::all().filter(|key| file.written(key).is_some() && after.written(key).is_none());
-    removed.fold(change.keys(), |text, key| format!("{text}, {}: null", key.name()))
+    /// Returns [`Change::keys`] for the recipe `file`, with `null` for those of its keys that the change removes.
+    #[must_use]
+    pub fn advised_keys(self, file: &RecipeKeys) -> String {
+        let after = self.apply_to(file.clone());
+        let removed =
+            Key::all().filter(|key| file.written(key).is_some() && after.written(key).is_none());
+        removed.fold(self.keys(), |text, key| format!("{text}, {}: null", key.name()))
+    }
 }
 
 /// Returns the prepared recipe with all changes applied, or `None` if the result is not valid.
@@ -175,7 +175,7 @@ mod tests {
             (Change::Optimizer(OptimName::Adamw8bit), "optim: adamw_8bit, optim_args: null"),
             (Change::Length(64), "max_length: 64"),
         ] {
-            assert_eq!(advised_keys(change, recipe.keys()), expected);
+            assert_eq!(change.advised_keys(recipe.keys()), expected);
         }
     }
 }

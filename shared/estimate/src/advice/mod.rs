@@ -7,7 +7,7 @@ mod limits;
 mod search;
 mod streaming;
 
-pub use change::{Change, CompletionKey, advised_keys, changed};
+pub use change::{Change, CompletionKey, changed};
 pub use images::smaller_images;
 pub use limits::{longest_length, most_rows};
 pub use search::{changes_to_fit, micro_batch_min};

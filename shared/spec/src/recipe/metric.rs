@@ -80,13 +80,7 @@ pub fn selects_by_tasks(settings: &Evaluation) -> bool {
     is_task_metric(&metric) || settings.tasks.is_some() && is_scorer_metric(&metric)
 }
 
-impl BestModel {
-    /// Returns whether its metric is one of [`task_metrics`].
-    #[must_use]
-    pub fn is_task_metric(&self) -> bool {
-        is_task_metric(&eval_metric_name(&self.metric))
-    }
-}
+impl BestModel {}
 
 impl Evaluation {
     /// Returns whether evaluations decide which step's weights are the result.

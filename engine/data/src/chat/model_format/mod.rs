@@ -81,13 +81,13 @@ impl ModelFormat {
         Self::resolve_if_any(base, adapter, Some(settings))
     }
 
-    /// Returns the format with which versions up to 0.3 began a run. They inherited nothing, and
-    /// split the tokens that only `tokenizer_config.json` lists.
+    /// Returns the format of a run that inherits nothing, and
+    /// splits the tokens that only `tokenizer_config.json` lists.
     ///
     /// # Errors
     /// As [`Self::resolve`].
-    pub fn as_released(base: &Path, settings: &DataSettings) -> Result<Self> {
-        Self::from(Tokenizer::load_as_released(base)?).layered(None, Some(settings))
+    pub fn without_inheritance(base: &Path, settings: &DataSettings) -> Result<Self> {
+        Self::from(Tokenizer::load_without_listed_tokens(base)?).layered(None, Some(settings))
     }
 
     /// Returns the format of an adapter of this model. It shares the vocabulary, unless the folder
@@ -174,77 +174,73 @@ impl ModelFormat {
         .into_iter()
         .find_map(|(part, differs)| differs.then_some(part))
     }
-}
 
-/// Returns the content of a format's `prompt_format.json`.
-#[must_use]
-pub fn prompting_json(format: &ModelFormat) -> Value {
-    format.prompting.to_json()
-}
-
-/// Returns the format in which a run with the tools of these `schemas` reads its rows.
-#[must_use]
-pub fn with_tools(format: ModelFormat, schemas: &[Value]) -> ModelFormat {
-    ModelFormat { tools: Some(schemas.into()), ..format }
-}
-
-/// Returns the schemas of [`with_tools`].
-#[must_use]
-pub fn tools_of(format: &ModelFormat) -> Option<&[Value]> {
-    format.tools.as_deref()
-}
-
-/// Returns the tower of a model, and its settings for images.
-///
-/// # Errors
-/// If the model takes no images, or the files of its processor are damaged.
-pub fn vision_of(format: &ModelFormat) -> Result<Vision> {
-    format.tokenizer.image_format().vision()
-}
-
-/// Returns the format with a recipe's settings for images. Without any, it stays as it is.
-///
-/// # Errors
-/// As [`vision_of`], and for a key that the model's family lacks.
-pub fn with_image_options(format: ModelFormat, options: &ImageOptions) -> Result<ModelFormat> {
-    if *options == ImageOptions::default() {
-        return Ok(format);
+    /// Returns the content of a format's `prompt_format.json`.
+    #[must_use]
+    pub fn prompting_json(&self) -> Value {
+        self.prompting.to_json()
     }
-    let images = format.tokenizer.image_format().with(options)?;
-    Ok(ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format })
-}
 
-/// Returns the format with the chat template `source`, which the file `path` has.
-///
-/// # Errors
-/// If the tokenizer's special tokens cannot be searched for.
-pub fn with_template(
-    mut format: ModelFormat,
-    source: String,
-    path: PathBuf,
-) -> Result<ModelFormat> {
-    format.tokenizer.replace_template(source, path)?;
-    Ok(format)
-}
+    /// Returns the format in which a run with the tools of these `schemas` reads its rows.
+    #[must_use]
+    pub fn with_tools(self, schemas: &[Value]) -> Self {
+        Self { tools: Some(schemas.into()), ..self }
+    }
 
-/// Returns the format with the chat template of a file, of which a byte-order mark is a part.
-///
-/// # Errors
-/// If the file cannot be read, and as [`with_template`].
-pub fn with_verbatim_template(format: ModelFormat, path: &Path) -> Result<ModelFormat> {
-    with_template(format, file::verbatim(path, TEMPLATE_BYTES_MAX)?, path.to_owned())
-}
+    /// Returns the schemas of [`Self::with_tools`].
+    #[must_use]
+    pub fn tools(&self) -> Option<&[Value]> {
+        self.tools.as_deref()
+    }
 
-/// Returns the format with the settings for images of `other`. That of another tower stays as it is.
-#[must_use]
-pub fn seeing_like(format: ModelFormat, other: &Vision) -> ModelFormat {
-    let Some(images) = format.tokenizer.image_format().like(other) else { return format };
-    ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format }
-}
+    /// Returns the tower of a model, and its settings for images.
+    ///
+    /// # Errors
+    /// If the model takes no images, or the files of its processor are damaged.
+    pub fn vision(&self) -> Result<Vision> {
+        self.tokenizer.image_format().vision()
+    }
 
-/// Returns the format of a run with images, whose [`ModelFormat::files`] have their settings.
-#[must_use]
-pub fn keeping_image_settings(format: ModelFormat) -> ModelFormat {
-    let images = format.tokenizer.image_format().clone().kept();
-    ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format }
+    /// Returns the format with a recipe's settings for images. Without any, it stays as it is.
+    ///
+    /// # Errors
+    /// As [`Self::vision`], and for a key that the model's family lacks.
+    pub fn with_image_options(self, options: &ImageOptions) -> Result<Self> {
+        if *options == ImageOptions::default() {
+            return Ok(self);
+        }
+        let images = self.tokenizer.image_format().with(options)?;
+        Ok(Self { tokenizer: self.tokenizer.with_image_format(images), ..self })
+    }
+
+    /// Returns the format with the chat template `source`, which the file `path` has.
+    ///
+    /// # Errors
+    /// If the tokenizer's special tokens cannot be searched for.
+    pub fn with_template(mut self, source: String, path: PathBuf) -> Result<Self> {
+        self.tokenizer.replace_template(source, path)?;
+        Ok(self)
+    }
+
+    /// Returns the format with the chat template of a file, of which a byte-order mark is a part.
+    ///
+    /// # Errors
+    /// If the file cannot be read, and as [`Self::with_template`].
+    pub fn with_verbatim_template(self, path: &Path) -> Result<Self> {
+        self.with_template(file::verbatim(path, TEMPLATE_BYTES_MAX)?, path.to_owned())
+    }
+
+    /// Returns the format with the settings for images of `other`. That of another tower stays as it is.
+    #[must_use]
+    pub fn seeing_like(self, other: &Vision) -> Self {
+        let Some(images) = self.tokenizer.image_format().like(other) else { return self };
+        Self { tokenizer: self.tokenizer.with_image_format(images), ..self }
+    }
+
+    /// Returns the format of a run with images, whose [`ModelFormat::files`] have their settings.
+    #[must_use]
+    pub fn keeping_image_settings(self) -> Self {
+        let images = self.tokenizer.image_format().clone().kept();
+        Self { tokenizer: self.tokenizer.with_image_format(images), ..self }
+    }
 }

@@ -52,6 +52,21 @@ impl ReplyContext {
         }
         self
     }
+
+    /// Returns a context in which a call of an unknown function is a call too, if there are any functions.
+    #[must_use]
+    pub fn with_any_function(mut self) -> Self {
+        if !self.functions.is_empty() {
+            self.functions.push(any_other());
+        }
+        self
+    }
+
+    /// Returns the context of a later turn of the same conversation, which continues no message.
+    #[must_use]
+    pub fn for_new_turn(self) -> Self {
+        Self { continued: None, ..self }
+    }
 }
 
 /// Returns a context in which each word of an `expected` answer names a function, for a row of which only the
@@ -63,21 +78,6 @@ pub fn context_of_words(expected: &str) -> ReplyContext {
     let names = BTreeSet::from_iter(words.map(|it| it.strip_prefix("functions.").unwrap_or(it)));
     let function = |name: &str| Function::of(&json!({"name": name, "parameters": {}}));
     ReplyContext { functions: names.into_iter().filter_map(function).collect(), continued: None }
-}
-
-/// Returns a context in which a call of an unknown function is a call too, if there are any functions.
-#[must_use]
-pub fn with_any_function(mut context: ReplyContext) -> ReplyContext {
-    if !context.functions.is_empty() {
-        context.functions.push(any_other());
-    }
-    context
-}
-
-/// Returns the context of a later turn of the same conversation, which continues no message.
-#[must_use]
-pub fn of_new_turn(context: ReplyContext) -> ReplyContext {
-    ReplyContext { continued: None, ..context }
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
                 Vec::from_iter(parts.calls.into_iter().map(|it| it.name + &it.arguments))
             };
             assert!(read(known.clone(), inside).is_empty(), "{calls:?}");
-            let open = with_any_function(known.clone());
+            let open = known.clone().with_any_function();
             assert_eq!(read(open.clone(), inside), [r#"sub{"a":1}"#], "{calls:?}");
             assert!(read(open, &inside.replace("sub", "s b")).is_empty(), "{calls:?}");
         }

@@ -22,7 +22,7 @@ mod tool_calls;
 mod whole;
 
 pub use characters::Characters;
-pub use context::{ReplyContext, context_of_words, of_new_turn, with_any_function};
+pub use context::{ReplyContext, context_of_words};
 pub use function::Function;
 pub use parser::{ReplyParser, ReplyStart};
 pub use parts::{ReplyParts, ToolCall};

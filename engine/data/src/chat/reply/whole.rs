@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use fleetune_spec::answers::with_episode;
 use fleetune_spec::episode::Episode;
 use fleetune_spec::{AnswerParts, RewardInput};
 use serde_json::{Map, Value, json};
@@ -106,7 +105,7 @@ impl Reply {
             parts.tool_calls = self.tool_calls();
             [parts.reasoning, parts.reply, parts.raw, parts.tagged] =
                 [&self.reasoning, &self.content, &self.raw, &self.tagged].map(String::clone);
-            with_episode(parts, self.episode.as_deref().cloned())
+            parts.with_episode(self.episode.as_deref().cloned())
         });
         let prompt = match &self.episode {
             Some(episode) => episode.observed(prompt),

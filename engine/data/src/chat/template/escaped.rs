@@ -69,7 +69,7 @@ impl EscapedConversation {
         let ends_reasoned =
             objects.last().is_some_and(|last| last["reasoning_content"].is_string());
         let question = conversation.messages.iter().rposition(|it| it.role == Role::User);
-        let keeps_reasoning = |i| ends_reasoned || (!traits.is_released && Some(i) > question);
+        let keeps_reasoning = |i| ends_reasoned || (!traits.is_unfitted && Some(i) > question);
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
             if !message.images.is_empty() {
@@ -85,7 +85,7 @@ impl EscapedConversation {
             }
             let (thought, reply) = reshape::reasoning_and_reply(&object);
             escaped.reasoning.push(thought.trim().to_owned());
-            let reply = if is_answer || traits.is_released { reply } else { unswitched(reply) };
+            let reply = if is_answer || traits.is_unfitted { reply } else { unswitched(reply) };
             escaped.contents.push(reply.trim().to_owned());
             escaped.calls.push(called(&object["tool_calls"]));
             if is_answer {

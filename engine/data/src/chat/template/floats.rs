@@ -10,8 +10,8 @@ use super::{limits, tags};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Floats {
     Python,
-    /// That of serde_json and minijinja, for checkpoints of releases.
-    Released,
+    /// That of serde_json and minijinja.
+    Rust,
 }
 
 impl Floats {

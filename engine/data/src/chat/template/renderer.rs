@@ -65,7 +65,7 @@ impl Renderer {
     /// Returns the renderer of rows by `rules`.
     pub(super) fn by_rules(mut self, rules: RowRules, order: ResultOrder) -> Self {
         self.traits.result_order = order;
-        self.traits.is_released = rules != RowRules::Current;
+        self.traits.is_unfitted = !rules.settings().fits_to_template;
         spell(self.program.environment_mut(), self.traits.floats());
         self
     }
@@ -126,7 +126,7 @@ impl Renderer {
     ) -> Result<Rendered> {
         let guarded = self.prompt(conversation, specials, end)?;
         let mut escaped = EscapedConversation::new(conversation, specials, self.traits);
-        if !self.traits.is_released {
+        if !self.traits.is_unfitted {
             escaped.forget_postponed_text();
             // The template decides about the reasoning of a turn that has ended.
             if let Some(last) = escaped.reasoning.last_mut()
@@ -301,7 +301,7 @@ impl Renderer {
         whole: &mut String,
         (spans, lost): &mut Located,
     ) -> Result<()> {
-        if self.traits.is_released || !self.traits.adds_empty_thought {
+        if self.traits.is_unfitted || !self.traits.adds_empty_thought {
             return Ok(());
         }
         let calls = |i: usize| !escaped.calls[i].is_empty();

@@ -21,7 +21,7 @@ impl TemplateTraits {
 
     /// Rewrites what the template would drop or refuse, or the model would misread.
     pub(super) fn fit(self, conversation: &mut Conversation) {
-        if self.is_released {
+        if self.is_unfitted {
             return;
         }
         conversation.keep_numbers();

@@ -36,8 +36,8 @@ pub(super) struct TemplateTraits {
     pub(super) adds_empty_thought: bool,
     pub(super) tools: ToolTraits,
     pub(super) turns: TurnTraits,
-    /// Renders rows as the releases up to db33312 did, for their checkpoints.
-    pub(super) is_released: bool,
+    /// Whether rows reach the template without being fitted to it, as a resumed run may need.
+    pub(super) is_unfitted: bool,
     pub(super) result_order: ResultOrder,
 }
 
@@ -83,6 +83,6 @@ pub(super) enum SystemPlace {
 
 impl TemplateTraits {
     pub(super) fn floats(self) -> Floats {
-        if self.is_released { Floats::Released } else { Floats::Python }
+        if self.is_unfitted { Floats::Rust } else { Floats::Python }
     }
 }

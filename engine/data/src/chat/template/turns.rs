@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::traits::{SystemPlace, TurnTraits};
 use crate::chat::conversation::{Message, Role};
-use crate::chat::tool_results::paired_as_released;
+use crate::chat::tool_results::paired_by_first_id;
 use crate::stored::ResultOrder;
 
 impl TurnTraits {
@@ -60,7 +60,7 @@ impl TurnTraits {
                 continue;
             };
             if order == ResultOrder::AsGiven {
-                results = paired_as_released(calls, results);
+                results = paired_by_first_id(calls, results);
             }
             for (call, result) in std::mem::take(calls).into_iter().zip(results) {
                 message.value.insert("tool_calls".into(), vec![call].into());

@@ -15,7 +15,9 @@ use super::files::{
     CONFIG, CONFIG_BYTES_MAX, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE,
     TOOL_TEMPLATE, TOOL_USE, VOCABULARY, json,
 };
-use super::{Extras, ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, file, prompt_file, to_error};
+use super::{
+    ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, TokenizerConfig, file, prompt_file, to_error,
+};
 use crate::{BasicError, Result};
 
 /// Maximum size of `tokenizer.json`.
@@ -32,15 +34,16 @@ pub(crate) const CONVERT_TOKENIZER: &str = "for a tokenizer.model or vocab.json,
     tokenizer files of a release of the model in transformers' format into its folder";
 
 pub(super) fn load(folder: &Path) -> Result<Tokenizer> {
-    load_with(folder, extras(folder)?)
+    load_with(folder, tokenizer_config(folder)?)
 }
 
-fn load_with(folder: &Path, extras: Extras) -> Result<Tokenizer> {
+fn load_with(folder: &Path, configured: TokenizerConfig) -> Result<Tokenizer> {
     let path = folder.join(VOCABULARY);
     let (inner, hash) = vocabulary(&path)?.ok_or_else(|| {
         BasicError::input(format!("{}: no tokenizer.json; {CONVERT_TOKENIZER}", folder.display()))
     })?;
-    let tokenizer = Tokenizer { file_hash: Some(hash), ..Tokenizer::new(inner, &path, extras)? };
+    let tokenizer =
+        Tokenizer { file_hash: Some(hash), ..Tokenizer::new(inner, &path, configured)? };
     Ok(tokenizer.with_image_format(ImageFormat::of_model(folder)))
 }
 
@@ -53,11 +56,11 @@ fn vocabulary(path: &Path) -> Result<Option<(tokenizers::Tokenizer, blake3::Hash
 
 impl Tokenizer {
     /// Loads a tokenizer without the tokens that only its configuration lists.
-    pub(crate) fn load_as_released(model: &Path) -> Result<Self> {
+    pub(crate) fn load_without_listed_tokens(model: &Path) -> Result<Self> {
         if !model.is_dir() {
             return Self::load(model);
         }
-        load_with(model, Extras { listed: Vec::new(), ..extras(model)? })
+        load_with(model, TokenizerConfig { listed: Vec::new(), ..tokenizer_config(model)? })
     }
 
     /// Returns what `AutoTokenizer` makes of an adapter's folder. This tokenizer, the base's,
@@ -69,70 +72,71 @@ impl Tokenizer {
     }
 
     fn of_adapter_text(&self, folder: &Path) -> Result<Self> {
-        let mut extras = extras(folder)?;
+        let mut configured = tokenizer_config(folder)?;
         let of_recipe = folder.join(RECIPE_TEMPLATE);
         if let Some(text) = file::verbatim_if_any(&of_recipe, TEMPLATE_BYTES_MAX)? {
-            (extras.chat_template, extras.tool_template) = (Some((text, of_recipe)), None);
+            (configured.chat_template, configured.tool_template) = (Some((text, of_recipe)), None);
         }
         let is_own = |(own, _): &(String, _)| self.chat_template().is_none_or(|(it, _)| it != own);
-        if !extras.chat_template.as_ref().is_some_and(is_own) {
-            extras.chat_template.clone_from(&self.chat_template);
-            extras.tool_template = extras.tool_template.or_else(|| self.tool_template.clone());
+        if !configured.chat_template.as_ref().is_some_and(is_own) {
+            configured.chat_template.clone_from(&self.chat_template);
+            configured.tool_template =
+                configured.tool_template.or_else(|| self.tool_template.clone());
             // Another template may mark its turns with them.
-            Arc::make_mut(&mut extras.prompting).inherit_text_tokens(&self.prompting);
+            Arc::make_mut(&mut configured.prompting).inherit_text_tokens(&self.prompting);
         }
         let path = folder.join(VOCABULARY);
         let (inner, path, file_hash) = match vocabulary(&path)? {
             Some((inner, hash)) => (inner, path, Some(hash)),
-            None if extras.names_tokens() => {
+            None if configured.names_tokens() => {
                 ((*self.inner).clone(), self.path.clone(), self.file_hash)
             }
             None => {
-                let Extras { chat_template, tool_template, prompting, .. } = extras;
+                let TokenizerConfig { chat_template, tool_template, prompting, .. } = configured;
                 let mut shared = Self { chat_template, tool_template, prompting, ..self.clone() };
                 return shared.find_specials().map(|()| shared);
             }
         };
-        if extras.names.is_empty() {
-            extras.names.clone_from(&self.template_names);
+        if configured.names.is_empty() {
+            configured.names.clone_from(&self.template_names);
         }
-        extras.stop_ids.extend(&self.stop_ids);
-        extras.add_bos = path == self.path && !self.prefix_ids.is_empty();
+        configured.stop_ids.extend(&self.stop_ids);
+        configured.add_bos = path == self.path && !self.prefix_ids.is_empty();
         let adapter_folder = Some(folder.to_owned());
-        Ok(Self { file_hash, adapter_folder, ..Self::new(inner, &path, extras)? })
+        Ok(Self { file_hash, adapter_folder, ..Self::new(inner, &path, configured)? })
     }
 }
 
-fn extras(folder: &Path) -> Result<Extras> {
+fn tokenizer_config(folder: &Path) -> Result<TokenizerConfig> {
     let config_path = folder.join(CONFIG);
     let mut config = json(&config_path)?;
     let map = json(&folder.join(SPECIALS))?;
     let generation = json(&folder.join(GENERATION))?;
-    let mut extras = Extras::default();
+    let mut configured = TokenizerConfig::default();
     name_implied_tokens(folder, &mut config)?;
     for name in NAMES {
         if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])) {
-            extras.names.push((name.to_owned(), text.to_owned()));
+            configured.names.push((name.to_owned(), text.to_owned()));
         }
     }
     let ids = &generation["eos_token_id"];
     let ids = ids.as_array().map_or(std::slice::from_ref(ids), Vec::as_slice);
     let ids = ids.iter().filter_map(Value::as_u64);
-    extras.stop_ids.extend(ids.filter_map(|id| u32::try_from(id).ok()));
+    configured.stop_ids.extend(ids.filter_map(|id| u32::try_from(id).ok()));
     for list in [&config, &map].iter().flat_map(|file| MORE_NAMES.map(|name| &file[name])) {
         let tokens = list.as_array().into_iter().flatten().filter_map(token_text);
-        extras.specials.extend(tokens.map(str::to_owned));
+        configured.specials.extend(tokens.map(str::to_owned));
     }
-    extras.listed = listed_tokens(&config["added_tokens_decoder"]);
-    let special = extras.listed.iter().filter(|token| token.special);
-    extras.specials.extend(special.map(|token| token.content.clone()));
+    configured.listed = listed_tokens(&config["added_tokens_decoder"]);
+    let special = configured.listed.iter().filter(|token| token.special);
+    configured.specials.extend(special.map(|token| token.content.clone()));
 
     let template_path = folder.join(TEMPLATE);
     if let Some(text) = file::verbatim_if_any(&template_path, TEMPLATE_BYTES_MAX)? {
-        extras.chat_template = Some((text, template_path));
+        configured.chat_template = Some((text, template_path));
         let path = folder.join(TOOL_TEMPLATE);
         let text = file::verbatim_if_any(&path, TEMPLATE_BYTES_MAX)?;
-        extras.tool_template = text.map(|text| (text, path));
+        configured.tool_template = text.map(|text| (text, path));
     } else {
         let (mut file, mut path) = (config, config_path);
         for name in PROCESSOR_FILES {
@@ -143,10 +147,10 @@ fn extras(folder: &Path) -> Result<Extras> {
         }
         let templates = &file["chat_template"];
         let of_file = |text: &str| (text.to_owned(), path.clone());
-        extras.chat_template = template(templates).map(of_file);
-        extras.tool_template = named(templates, TOOL_USE).map(of_file);
+        configured.chat_template = template(templates).map(of_file);
+        configured.tool_template = named(templates, TOOL_USE).map(of_file);
     }
-    Ok(extras.with_prompting(prompt_file::of_folder(folder)?))
+    Ok(configured.with_prompting(prompt_file::of_folder(folder)?))
 }
 
 /// Adds the special tokens that follow only from the model in `folder` to its tokenizer's `config`,

@@ -23,7 +23,7 @@ use tokenizers::{
     AddedToken, DecoderWrapper, NormalizerWrapper, PreTokenizerWrapper, SplitDelimiterBehavior,
 };
 
-use super::{Extras, Tokenizer, to_error};
+use super::{Tokenizer, TokenizerConfig, to_error};
 use crate::{BasicError, Result, gguf_header};
 
 /// ggml's `LLAMA_TOKEN_TYPE_NORMAL`, `_UNKNOWN`, `_CONTROL` and `_USER_DEFINED`.
@@ -71,7 +71,7 @@ pub(super) fn load(path: &Path) -> Result<Tokenizer> {
     let saved = metadata.values.get(PROMPTING).and_then(GgufValue::as_str).unwrap_or("null");
     let saved = serde_json::from_str(saved).map_err(|e| super::to_error(path, e))?;
     let saved = super::prompt_file::of_json(saved, false, path)?;
-    Tokenizer::new(inner, path, extras(&metadata, &tokens).with_prompting(saved))
+    Tokenizer::new(inner, path, tokenizer_config(&metadata, &tokens).with_prompting(saved))
 }
 
 fn ids(tokens: &[&str]) -> Vocab {
@@ -174,7 +174,7 @@ fn merges<'t>(
 /// Key of the JSON text that a folder has as `prompt_format.json`.
 pub const PROMPTING: &str = "tokenizer.fleetune.prompt_format";
 
-fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
+fn tokenizer_config(metadata: &Metadata<'_>, tokens: &[&str]) -> TokenizerConfig {
     let value = |key: &str| metadata.values.get(&format!("tokenizer.{key}"));
     let text = |key: &str| value(key).and_then(GgufValue::as_str);
     // Defaults of llama.cpp for keys that old files do not have.
@@ -186,9 +186,9 @@ fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
     let flavour = text("ggml.pre").and_then(PreTokenizerKind::of);
     let begins = sentence_piece
         || matches!(flavour, Some(PreTokenizerKind::Llama3 | PreTokenizerKind::Tekken));
-    let mut extras = Extras {
+    let mut configured = TokenizerConfig {
         add_bos: value("ggml.add_bos_token").map_or(begins, |on| *on == GgufValue::Bool(true)),
-        ..Extras::default()
+        ..TokenizerConfig::default()
     };
     for (name, id) in [
         ("bos_token", id("bos_token_id", Some(1))),
@@ -197,15 +197,16 @@ fn extras(metadata: &Metadata<'_>, tokens: &[&str]) -> Extras {
         ("unk_token", id("unknown_token_id", Some(0))),
     ] {
         if let Some(text) = id.and_then(|id| tokens.get(id as usize)) {
-            extras.names.push((name.to_owned(), (*text).to_owned()));
+            configured.names.push((name.to_owned(), (*text).to_owned()));
         }
     }
     let ends = [id("eos_token_id", Some(2)), id("eot_token_id", None)];
-    extras.stop_ids = ends.into_iter().flatten().filter_map(|id| u32::try_from(id).ok()).collect();
+    configured.stop_ids =
+        ends.into_iter().flatten().filter_map(|id| u32::try_from(id).ok()).collect();
     let template = |key| text(key).map(|text| (text.to_owned(), metadata.path.to_owned()));
-    extras.chat_template = template("chat_template");
-    extras.tool_template = template("chat_template.tool_use");
-    extras
+    configured.chat_template = template("chat_template");
+    configured.tool_template = template("chat_template.tool_use");
+    configured
 }
 
 /// Pre-tokenizer, which splits text into words before BPE.

@@ -6,8 +6,8 @@
 //! [`super::guard`]).
 
 mod bytes;
+mod config;
 mod defaults;
-mod extras;
 pub mod files;
 pub(crate) mod folder;
 mod gguf;
@@ -41,7 +41,7 @@ use tokenizers::{
     PreTokenizedString, PreTokenizer as _,
 };
 
-use self::extras::Extras;
+use self::config::TokenizerConfig;
 use super::builtin_templates;
 use super::guard::{Guard, Guarded, Specials};
 use crate::file;
@@ -143,27 +143,33 @@ impl Tokenizer {
         }
     }
 
-    fn new(mut inner: tokenizers::Tokenizer, path: &Path, extras: Extras) -> Result<Self> {
+    fn new(
+        mut inner: tokenizers::Tokenizer,
+        path: &Path,
+        configured: TokenizerConfig,
+    ) -> Result<Self> {
         // Rows are never padded, and the recipe controls truncation.
         inner.with_padding(None);
         inner.with_truncation(None).map_err(|e| to_error(path, e))?;
-        let listed_ids = add_missing(&mut inner, extras.listed).map_err(|e| to_error(path, e))?;
-        let named = extras.names.iter().map(|(_, text)| text).chain(&extras.specials).cloned();
-        let ends = extras.stop_ids.iter().filter_map(|id| inner.id_to_token(*id));
+        let listed_ids =
+            add_missing(&mut inner, configured.listed).map_err(|e| to_error(path, e))?;
+        let named =
+            configured.names.iter().map(|(_, text)| text).chain(&configured.specials).cloned();
+        let ends = configured.stop_ids.iter().filter_map(|id| inner.id_to_token(*id));
         let special: Vec<String> = named.chain(ends).collect();
         make_special(&mut inner, &special).map_err(|e| to_error(path, e))?;
         let (vocab_size, token_bytes_max) = measure(&inner);
         let named = |name: &str| {
-            let text = &extras.names.iter().find(|(key, _)| key == name)?.1;
+            let text = &configured.names.iter().find(|(key, _)| key == name)?.1;
             Some(SpecialToken { id: inner.token_to_id(text)?, text: text.clone() })
         };
         let (bos, eos) = (named("bos_token"), named("eos_token"));
-        let mut stop_ids = extras.stop_ids;
+        let mut stop_ids = configured.stop_ids;
         stop_ids.extend(eos.as_ref().map(|token| token.id));
         stop_ids.sort_unstable();
         stop_ids.dedup();
         let mut prefix_ids = prefix_of(&inner).map_err(|e| to_error(path, e))?;
-        if extras.add_bos && prefix_ids.is_empty() {
+        if configured.add_bos && prefix_ids.is_empty() {
             prefix_ids.extend(bos.as_ref().map(|token| token.id));
         }
         let mut tokenizer = Self {
@@ -176,10 +182,10 @@ impl Tokenizer {
             eos,
             stop_ids,
             prefix_ids,
-            template_names: extras.names,
-            chat_template: extras.chat_template,
-            tool_template: extras.tool_template,
-            prompting: extras.prompting,
+            template_names: configured.names,
+            chat_template: configured.chat_template,
+            tool_template: configured.tool_template,
+            prompting: configured.prompting,
             image_format: Arc::new(ImageFormat::blind(
                 "a model in a GGUF file takes no images; use its folder with safetensors, or leave \
                  the images out",
@@ -556,6 +562,18 @@ impl Tokenizer {
         let added = self.inner.get_added_vocabulary();
         added.get_added_tokens_decoder().get(&id).is_some_and(|token| token.special)
     }
+
+    /// Returns a text as the normaliser of a tokenizer rewrites it. A model cannot learn what that removes.
+    ///
+    /// # Errors
+    /// If the normaliser fails.
+    pub fn normalised(&self, text: &str) -> Result<String> {
+        let mut text = NormalizedString::from(text);
+        if let Some(normaliser) = self.inner.get_normalizer() {
+            normaliser.normalize(&mut text).map_err(|e| to_error(&self.path, e))?;
+        }
+        Ok(text.get().to_owned())
+    }
 }
 
 /// Splits the parts of a text between added tokens into words, and those into tokens.
@@ -608,18 +626,6 @@ fn make_special(inner: &mut tokenizers::Tokenizer, texts: &[String]) -> tokenize
     let ordinary = added.filter(|token| !token.special && texts.contains(&token.content));
     let special: Vec<AddedToken> = ordinary.map(|token| token.special(true)).collect();
     if special.is_empty() { Ok(()) } else { inner.add_special_tokens(special).map(drop) }
-}
-
-/// Returns a text as the normaliser of a tokenizer rewrites it. A model cannot learn what that removes.
-///
-/// # Errors
-/// If the normaliser fails.
-pub fn normalised(tokenizer: &Tokenizer, text: &str) -> Result<String> {
-    let mut text = NormalizedString::from(text);
-    if let Some(normaliser) = tokenizer.inner.get_normalizer() {
-        normaliser.normalize(&mut text).map_err(|e| to_error(&tokenizer.path, e))?;
-    }
-    Ok(text.get().to_owned())
 }
 
 fn to_error(path: &Path, error: impl std::fmt::Display) -> BasicError {

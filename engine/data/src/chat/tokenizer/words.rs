@@ -143,14 +143,14 @@ mod tests {
 
     use super::*;
     use crate::chat::guard::{Guard, Guarded};
-    use crate::chat::tokenizer::{Extras, Tokenizer};
+    use crate::chat::tokenizer::{Tokenizer, TokenizerConfig};
 
     fn tokenizer(pre_tokenizer: Value, normalizer: Value) -> Tokenizer {
         let text = include_str!("../../../tests/fixtures/chat/smollm2/tokenizer.json");
         let mut json: Value = serde_json::from_str(text).unwrap();
         (json["pre_tokenizer"], json["normalizer"]) = (pre_tokenizer, normalizer);
         let inner = tokenizers::Tokenizer::from_bytes(json.to_string()).unwrap();
-        Tokenizer::new(inner, Path::new("test"), Extras::default()).unwrap()
+        Tokenizer::new(inner, Path::new("test"), TokenizerConfig::default()).unwrap()
     }
 
     fn bytes(add_prefix_space: bool, use_regex: bool) -> Value {

@@ -1,7 +1,6 @@
 //! TRL's contracts: schemas, results, environments, and what rewards get of an episode.
 
 use fleetune_spec::AnswerParts;
-use fleetune_spec::answers::with_episode;
 use fleetune_spec::episode::Episode;
 
 use super::super::python::{Project, functions};
@@ -192,7 +191,7 @@ fn rewards_get_all_messages_and_the_attributes_of_environments() {
     let episode = Episode { messages, environment, ..Episode::default() };
     let plain = request(&["a"], &json!({}));
     let mut request = plain.clone();
-    request.answers[0].parts = Some(with_episode(AnswerParts::default(), Some(episode)));
+    request.answers[0].parts = Some(AnswerParts::default().with_episode(Some(episode)));
     let turns = functions(&["turns"]);
     for mut externals in [project.own(&turns), project.job(&turns, &SANDBOX)] {
         assert_eq!(ask(&mut externals, &request).unwrap(), [[Some(34.0)]]);

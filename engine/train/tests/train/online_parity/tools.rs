@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use fleetune_compute::Result;
 use fleetune_data::Tokenizer;
-use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::{RewardInput, RewardRequest, Scores, StepMetrics, TrainerEvent};
 use fleetune_train::Observer;
 use fleetune_train::result_cache::KnownHashes;
@@ -169,7 +168,7 @@ fn assert_follows(name: &str, others: &[&str]) {
     assert_eq!((replay.rewarded.len(), replay.steps.len()), (completions.len(), case.logs.len()));
 
     for ((ours, theirs), results) in replay.rewarded.iter().zip(&completions).zip(&case.results) {
-        let episode = episode_of_input(ours).unwrap();
+        let episode = ours.episode().unwrap();
         assert_eq!(ours.completion_ids, theirs.ids, "{episode:?}");
         assert_eq!(episode.result_tokens, theirs.runs(0), "{episode:?}");
         let of_tools = episode.messages.iter().filter(|it| it["role"] == "tool");

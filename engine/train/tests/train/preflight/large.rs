@@ -23,7 +23,7 @@ fn the_first_rows_of_each_set_are_read() {
     let order = files.order(&json!({"dataset_name": ["large", "pairs"]})).unwrap();
     let mut preflight = Preflight::default();
     assert_refused(preflight.training(&order), "pairs: line 1");
-    assert_eq!(preflight.all_rows(&order, 0).unwrap().0.problems.len(), 21);
+    assert_eq!(preflight.all_rows(&order, 0).unwrap().check.problems.len(), 21);
     assert_refused(preflight.training(&order), "large: line 1101");
 }
 

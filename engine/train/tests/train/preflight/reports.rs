@@ -1,7 +1,6 @@
 //! Counts and warnings on the use of rows, in a check and in a run.
 
 use fleetune_train::preflight::Preflight;
-use fleetune_train::preflight::all_rows::read_all_rows;
 use fleetune_train::train;
 use serde_json::json;
 
@@ -17,7 +16,7 @@ fn held_out_rows_are_counted_apart() {
         (json!({"eval_dataset": "texts"}), (12, Some(6), Some(6))),
     ] {
         let order = files.order(&keys).unwrap();
-        let all = read_all_rows(&mut Preflight::default(), &order, 0).unwrap();
+        let all = Preflight::default().all_rows(&order, 0).unwrap();
         let found =
             (all.check.stats.rows, all.training.map(|it| it.rows), all.held_out.map(|it| it.rows));
         assert_eq!(found, expected, "{keys}");

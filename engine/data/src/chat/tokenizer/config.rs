@@ -10,7 +10,7 @@ use super::defaults;
 
 /// Information from a tokenizer's source in addition to the vocabulary.
 #[derive(Debug, Default)]
-pub(super) struct Extras {
+pub(super) struct TokenizerConfig {
     /// `bos_token`, `eos_token`, `pad_token`, `unk_token` and their texts.
     pub(super) names: Vec<(String, String)>,
     pub(super) stop_ids: Vec<u32>,
@@ -25,7 +25,7 @@ pub(super) struct Extras {
     pub(super) prompting: Arc<SavedPrompting>,
 }
 
-impl Extras {
+impl TokenizerConfig {
     /// Takes the content of `prompt_format.json`, if any. It replaces the defaults in the templates.
     pub(super) fn with_prompting(mut self, saved: Option<SavedPrompting>) -> Self {
         let Some(saved) = saved else { return self };
