@@ -135,7 +135,7 @@ impl Answer {
         let folder = ask.adapter.as_ref().map(frames::adapter_folder);
         let adapter =
             folder.map(|folder| AdapterFiles { key: folder.display().to_string(), folder });
-        let response = server.answer_at(endpoint, ask.cache_salt, ask.body.into(), adapter).await;
+        let response = server.answer(endpoint, ask.cache_salt, ask.body.into(), adapter).await;
         // The process is ending. The coordinator gives an unanswered request to the next server.
         if response.status().is_server_error() && server.fault().is_some() {
             return std::future::pending().await;

@@ -10,7 +10,6 @@ use super::{GpuSettings, LIBRARY, Probe, ProbeError, find, nvml};
 
 /// NVIDIA's driver as an agent would find it.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct DriverSurvey {
     pub version: String,
     /// Known fault of this version.

@@ -6,4 +6,3 @@ pub mod merge;
 pub mod vocabulary;
 
 pub use fleetune_compute::{EngineError, Result};
-pub use vocabulary::add_tokens;

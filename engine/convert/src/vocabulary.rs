@@ -36,21 +36,13 @@ pub enum SpareRows {
 /// additional tokens. User text is tokenised to `special` tokens only once a run has learned them.
 ///
 /// In embedding and head, the row of each new token is the mean of those of the other tokens, as
-/// after transformers' `resize_token_embeddings`. That also holds for the spare rows of a padded
+/// after transformers' `resize_token_embeddings`. `spare` decides about the spare rows of a padded
 /// table. A model without weights is copied without them. The 4-bit integers of AWQ, GPTQ and
 /// compressed-tensors are copied as they are, and all other quantised weights become floats.
 ///
 /// # Errors
 /// If the model cannot be read, its vocabulary cannot grow, or the copy cannot be written.
-pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Path) -> Result<()> {
-    add_tokens_with(base, (plain, special), SpareRows::Replaced, folder)
-}
-
-/// Does [`add_tokens`], with a choice for the `spare` rows.
-///
-/// # Errors
-/// As [`add_tokens`].
-pub fn add_tokens_with(
+pub fn add_tokens(
     base: &Path,
     (plain, special): (&[String], &[String]),
     spare: SpareRows,

@@ -38,8 +38,8 @@ pub use chat::reply::{
 };
 pub use chat::template::{CallSyntax, ChatTemplate, Markup, PromptEnd, ReasoningMarks};
 pub use chat::tokenizer::{
-    FORMAT_FILES, GGUF_LLAMA3, GGUF_PROMPTING, GGUF_QWEN2, PROMPTING_FILE, RECIPE_TEMPLATE,
-    SpecialToken, TOOL_TEMPLATE, Tokenizer, format_files_in, joined_templates, saved_prompting,
+    FORMAT_FILES, GGUF_PROMPTING, PROMPTING_FILE, RECIPE_TEMPLATE, SpecialToken, TOOL_TEMPLATE,
+    Tokenizer, format_files_in, joined_templates, saved_prompting,
 };
 pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;

@@ -82,7 +82,6 @@ pub use slot::AdapterSlot;
 pub use trainable::{Role, Trainable};
 pub use weights::files::{copy_companion, files_of, has_weights, join_templates};
 pub use weights::fingerprint::ModelFingerprint;
-pub use weights::gguf_names::gguf_name;
 pub use weights::model_file::ModelFile;
 pub use weights::modelopt::refuse_modelopt;
 pub use weights::origin::weight_file_sizes;

@@ -18,7 +18,6 @@ use crate::{EngineError, Model, Result, WeightFiles, check_score, spec_of};
 
 /// Configuration of a whole reward model.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct WholeRewardModel {
     /// Its shapes, without a head.
     pub spec: ModelSpec,

@@ -46,6 +46,6 @@ pub use fleetune_data::{
     ToolCallParser,
 };
 pub use http::{ApiKey, Site};
-pub use request::{BODY_BYTES_MAX, Route};
+pub use request::BODY_BYTES_MAX;
 pub use server::{QUEUE_DEFAULT, Server, ServerOptions};
 pub use text::SchemaGrammars;

@@ -27,7 +27,7 @@ use crate::images::{LoggedLosses, tower_bytes};
 use crate::logged_names::LoggedNames;
 use crate::metrics::{AdapterLabel, Metrics};
 use crate::prompt::{GrammarSource, Plan, Planned, Target, plan};
-use crate::request::{ApiRequest, BODY_BYTES_MAX, Route, TokenQuery, default_sampling};
+use crate::request::{ApiRequest, BODY_BYTES_MAX, TokenQuery, default_sampling};
 use crate::text::{Codec, Metered};
 use crate::work_thread::{STACK_BYTES, WorkThread};
 
@@ -167,31 +167,11 @@ impl Server {
     /// Returns the HTTP response to a request's body: JSON, server-sent events, or an error in
     /// OpenAI's shape. It repeats the body's `model`, and does not look it up.
     ///
+    /// Prefixes in the KV cache are shared only among requests with the same `cache_salt`. With a salt
+    /// for each user, none can tell what another has asked. Each salt also has its own share of the server.
+    ///
     /// Dropping the future or the response's body cancels the answer and frees its blocks.
     pub async fn answer(
-        &self,
-        route: Route,
-        body: Bytes,
-        adapter: Option<AdapterFiles>,
-    ) -> Response {
-        self.answer_salted(0, route, body, adapter).await
-    }
-
-    /// Answers as [`Self::answer`] does, and shares prefixes in the KV cache only among requests with
-    /// the same `cache_salt`. With a salt for each user, none can tell what another has asked.
-    /// Each salt also has its own share of the server.
-    pub async fn answer_salted(
-        &self,
-        cache_salt: u64,
-        route: Route,
-        body: Bytes,
-        adapter: Option<AdapterFiles>,
-    ) -> Response {
-        self.answer_at(route.into(), cache_salt, body, adapter).await
-    }
-
-    /// Answers as [`Self::answer_salted`] does, at any route.
-    pub async fn answer_at(
         &self,
         endpoint: Endpoint,
         cache_salt: u64,

@@ -26,7 +26,6 @@ const ADAPTERS_MAX: usize = 100;
 /// Way in which a row is answered and judged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Kind {
     /// A generated reply, which must equal the expected one, if there is any.
     #[default]
@@ -40,7 +39,6 @@ pub enum Kind {
 /// Metric that counts right answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Metric {
     /// Of generated replies.
     ExactMatch,
@@ -67,7 +65,6 @@ impl Metric {
 
 /// Summary of the answers of one model.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct Analysis {
     /// Number of answers, also those without a verdict.
     pub rows: usize,

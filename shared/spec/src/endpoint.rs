@@ -25,7 +25,6 @@ const ONLY_CONTINUED: &str = "a stored response can only be continued, by `previ
 
 /// Route that a model answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Endpoint {
     /// Continues a text.
     Completions,

@@ -60,7 +60,7 @@ pub struct DataFiles {
     pub cache: Option<PathBuf>,
     /// `sets` as the releases chose them, if they differ and the run resumes from a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub released_sets: Option<Vec<Vec<PathBuf>>>,
+    pub former_sets: Option<Vec<Vec<PathBuf>>>,
 }
 
 impl DataFiles {

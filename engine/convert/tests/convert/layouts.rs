@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use fleetune_convert::add_tokens;
 use fleetune_convert::merge::{ModelMergeOrder, merge, merge_models};
+use fleetune_convert::vocabulary::{SpareRows, add_tokens};
 use fleetune_model::{Model, spec_of};
 use fleetune_shared::{MergeOnto, MergeOrder, ModelMerge, TrainerEvent};
 use fleetune_train::Observer;
@@ -113,7 +113,8 @@ fn the_mean_of_a_model_and_itself_has_its_tensors() {
 fn a_vocabulary_grows_unless_other_tables_depend_on_it() {
     let grown = |family| {
         let out = tempdir().unwrap();
-        add_tokens(model(family).path(), &["[unit]".into()], &[], out.path()).map(|()| out)
+        add_tokens(model(family).path(), (&["[unit]".into()], &[]), SpareRows::Replaced, out.path())
+            .map(|()| out)
     };
     for family in ["gpt2", "gpt_neox"] {
         assert_eq!(Model::load(grown(family).unwrap().path()).unwrap().spec().vocab_size, 513);

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use fleetune_convert::add_tokens;
 use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::merge::merge;
+use fleetune_convert::vocabulary::{SpareRows, add_tokens};
 use fleetune_model::{EMBEDDING, Model, ModelFingerprint, WeightFiles, adapter, spec_of};
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use tempfile::tempdir;
@@ -86,7 +86,7 @@ fn new_tokens_keep_the_integers_of_the_base() {
     for name in ["dense-awq-asym", "hybrid-ct-sym", "experts-gptq-sym"] {
         let (base, folder) = (fixture(&format!("quantised/{name}/model")), tempdir().unwrap());
         let copy = folder.path();
-        add_tokens(&base, &tokens, &[], copy).unwrap();
+        add_tokens(&base, (&tokens, &[]), SpareRows::Replaced, copy).unwrap();
         let [old, new] = [&*base, copy].map(|it| spec_of(it).unwrap());
         assert!(new.stored.is_some() && new.vocab_size > old.vocab_size, "{name}");
         assert_eq!(ModelSpec { vocab_size: old.vocab_size, ..new.clone() }, old, "{name}");
@@ -107,7 +107,7 @@ fn new_tokens_keep_the_format_of_a_base_without_weights() {
         let file = fixture("quantised/dense-awq-asym/model").join(name);
         std::fs::copy(file, base.path().join(name)).unwrap();
     }
-    add_tokens(base.path(), &["[unit]".into()], &[], copy.path()).unwrap();
+    add_tokens(base.path(), (&["[unit]".into()], &[]), SpareRows::Replaced, copy.path()).unwrap();
     let [old, new] = [&base, &copy].map(|it| spec_of(it.path()).unwrap().stored);
     assert!(old.is_some() && old == new, "{old:?}, {new:?}");
 }

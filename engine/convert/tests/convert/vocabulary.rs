@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_convert::add_tokens;
-use fleetune_convert::vocabulary::{SpareRows, add_tokens_with};
+use fleetune_convert::vocabulary::{SpareRows, add_tokens};
 use fleetune_data::Tokenizer;
 use fleetune_model::{EMBEDDING, HEAD, WeightFiles};
 
@@ -15,7 +14,13 @@ fn new_tokens_get_the_mean_row() {
     let base = fixture("imports/model");
     let old = WeightFiles::open(&base).unwrap();
     let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-    add_tokens(&base, &texts(&["[unit]"]), &texts(&["<|tool|>"]), folder.path()).unwrap();
+    add_tokens(
+        &base,
+        (&texts(&["[unit]"]), &texts(&["<|tool|>"])),
+        SpareRows::Replaced,
+        folder.path(),
+    )
+    .unwrap();
 
     let tokenizer = Tokenizer::load(folder.path()).unwrap();
     let before = Tokenizer::load(&base).unwrap().vocab_size();
@@ -47,7 +52,8 @@ fn new_tokens_get_the_mean_row() {
 fn a_spare_row_gets_the_mean_unless_its_run_began_with_a_release() {
     let [padded, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let base = fixture("imports/model");
-    add_tokens(&base, &["[a]".into(), "[b]".into()], &[], padded.path()).unwrap();
+    add_tokens(&base, (&["[a]".into(), "[b]".into()], &[]), SpareRows::Replaced, padded.path())
+        .unwrap();
     std::fs::copy(base.join("tokenizer.json"), padded.path().join("tokenizer.json")).unwrap();
     let id = Tokenizer::load(padded.path()).unwrap().vocab_size();
     let rows = |folder: &Path| -> Vec<Vec<f32>> {
@@ -67,7 +73,7 @@ fn a_spare_row_gets_the_mean_unless_its_run_began_with_a_release() {
     let zeros = vec![0.0; mean.len()];
     for (spare, expected) in [(SpareRows::Replaced, &mean), (SpareRows::Kept, &zeros)] {
         let copy = tempfile::tempdir_in(&folder).unwrap();
-        add_tokens_with(padded.path(), (&["[c]".into()], &[]), spare, copy.path()).unwrap();
+        add_tokens(padded.path(), (&["[c]".into()], &[]), spare, copy.path()).unwrap();
         assert_eq!(rows(copy.path())[id..], [expected.clone(), zeros.clone()], "{spare:?}");
     }
 }

@@ -24,7 +24,6 @@ const ANSWER_KEY: &str = "answerKey";
 
 /// A row as a model is asked it, with what is expected.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct AskedRow {
     /// The shaped question. Bare text and token ids have none.
     pub question: Option<Question>,

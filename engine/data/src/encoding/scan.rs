@@ -15,7 +15,6 @@ pub const TEXT_BYTES_MAX: usize = 256 << 20;
 
 /// Part of the data that a check reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Extent {
     /// As [`Self::Bounded`], but only 1,000 rows of each data set if the files exceed 16 MiB.
     FirstRows,

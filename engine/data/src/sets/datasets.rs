@@ -98,7 +98,7 @@ impl Datasets {
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
-        let sets = match &files.released_sets {
+        let sets = match &files.former_sets {
             Some(sets) if !reading.rules().is_since_third() => sets,
             _ => &files.sets,
         };

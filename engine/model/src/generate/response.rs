@@ -9,7 +9,6 @@ use crate::decode::End;
 
 /// Answer to a question, as tokens and as it is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Response {
     pub prompt: Vec<u32>,
     /// Tokens of the answer, including the stop token.

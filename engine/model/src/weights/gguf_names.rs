@@ -14,9 +14,3 @@ fn names(module: &ModuleSpec) -> impl Iterator<Item = (String, String)> + use<> 
 pub(crate) fn hf_names(spec: &ModelSpec) -> BTreeMap<String, String> {
     spec.modules().iter().flat_map(names).collect()
 }
-
-/// Converts `model.layers.3.self_attn.q_proj.weight` to `blk.3.attn_q.weight`. Returns `None` if the
-/// model has no such tensor, or GGUF no name for it.
-pub fn gguf_name(hf: &str, spec: &ModelSpec) -> Option<String> {
-    spec.modules().iter().flat_map(names).find(|(_, name)| name == hf).map(|(gguf, _)| gguf)
-}

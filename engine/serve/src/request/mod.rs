@@ -42,7 +42,7 @@ const COMPLETION_TOKENS_DEFAULT: usize = 16;
 
 /// Route that generates text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
+pub(crate) enum Route {
     /// `POST /v1/completions`.
     Completions,
     /// `POST /v1/chat/completions`.
@@ -223,15 +223,6 @@ impl ApiRequest {
         match &self.input {
             Input::Completion(completion) => completion.prompts.len() * self.n,
             Input::Chat(_) => self.n,
-        }
-    }
-}
-
-impl From<Route> for Endpoint {
-    fn from(route: Route) -> Self {
-        match route {
-            Route::Completions => Self::Completions,
-            Route::ChatCompletions => Self::Chat,
         }
     }
 }

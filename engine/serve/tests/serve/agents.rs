@@ -59,7 +59,7 @@ async fn an_unresolved_reference_names_store_false() {
         (json!({"previous_response_id": first["id"]}), "previous_response_not_found"),
     ] {
         // Without its routes, a server stores nothing.
-        let direct = lab.server.answer_at(Endpoint::Responses, 0, body.to_string().into(), None);
+        let direct = lab.server.answer(Endpoint::Responses, 0, body.to_string().into(), None);
         let direct = Reply::of(direct.await).await.error(400, "unsupported_parameter");
         for error in [direct, lab.post(RESPONSES, body).await.error(400, code)] {
             assert!(error.to_string().contains("`store: false`"), "{error}");

@@ -3,7 +3,8 @@
 use std::fs;
 
 use fleetune_data::Tokenizer;
-use fleetune_serve::{Route, ServerOptions};
+use fleetune_serve::ServerOptions;
+use fleetune_spec::Endpoint;
 use serde_json::{Value, json};
 
 use crate::lab::{
@@ -224,7 +225,7 @@ async fn prefixes_are_shared_only_under_one_salt() {
     let lab = Lab::new();
     let cached = async |salt, more| {
         let body = text(with(json!({"prompt": vec![9; 40], "max_tokens": 1}), more)).to_string();
-        let response = lab.server.answer_salted(salt, Route::Completions, body.into(), None).await;
+        let response = lab.server.answer(Endpoint::Completions, salt, body.into(), None).await;
         Reply::of(response).await.json()["usage"]["prompt_tokens_details"]["cached_tokens"].take()
     };
     assert_eq!(cached(1, json!({})).await, 0);

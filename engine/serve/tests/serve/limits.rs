@@ -1,7 +1,8 @@
 //! Bad requests, a full queue, and clients that hang up or do not read.
 
 use axum::body::{Body, Bytes};
-use fleetune_serve::{BODY_BYTES_MAX, Route, ServerOptions};
+use fleetune_serve::{BODY_BYTES_MAX, ServerOptions};
+use fleetune_spec::Endpoint;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -133,9 +134,7 @@ async fn a_full_share_leaves_places_to_other_models_users_and_callers() {
     }
     assert_eq!([0, 39].map(|at| open[at].status().as_u16()), [200, 429]);
     let body = text(json!({"n": 16})).to_string();
-    Reply::of(lab.server.answer_salted(7, Route::Completions, body.into(), None).await)
-        .await
-        .json();
+    Reply::of(lab.server.answer(Endpoint::Completions, 7, body.into(), None).await).await.json();
 }
 
 #[tokio::test]

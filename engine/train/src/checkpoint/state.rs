@@ -33,7 +33,7 @@ pub(crate) fn format_for(split: Split) -> u32 {
 }
 
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
-/// on seed and cursor. Its fields are released; a new fact goes beside them, as the inputs do.
+/// on seed and cursor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct State {
     /// Format version of the checkpoint.

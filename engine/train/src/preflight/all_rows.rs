@@ -14,7 +14,6 @@ use crate::{EngineError, Result, setup};
 
 /// Findings on all rows of a run.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct AllRows {
     /// Summary of the usable rows of all files, whatever the run does with them.
     pub check: DataCheck,

@@ -30,7 +30,6 @@ const REFERENCE_CHARS_MAX: usize = 100_000;
 
 /// An answer that no model wrote.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MadeUp {
     /// Column that the answer is taken from, if any.
     pub column: Option<String>,

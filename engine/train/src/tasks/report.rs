@@ -26,7 +26,6 @@ use crate::{EngineError, Result};
 
 /// Result of one model.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Report {
     /// Number of measured rows.
     pub rows: usize,

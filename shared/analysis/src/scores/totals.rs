@@ -9,7 +9,7 @@ use super::label_sets::{self, LabelSets};
 use super::{bleu, chrf};
 use crate::labels::{self, Class, TextId};
 
-/// Stands for a row's F1 of 1. Sums of integers do not drift as rows are added and subtracted.
+/// Stands for a row's F1 of 1. Sums of integers do not depend on the order of rows.
 const F1_UNIT: f64 = (1u64 << 31) as f64;
 
 /// Counts of one scorer's rows, as numbered columns, so that a sum needs no look-up of labels.
@@ -21,10 +21,8 @@ const F1_UNIT: f64 = (1u64 << 31) as f64;
 /// let mut table = CountTable::default();
 /// let right = table.push(&RowScore::of_labels(&["a"], &["a"]).counts.unwrap()).unwrap();
 /// let wrong = table.push(&RowScore::of_labels(&["b"], &["a"]).counts.unwrap()).unwrap();
-/// let mut totals = table.totals([right, wrong]);
-/// assert_eq!(totals.value(), Some(0.5));
-/// totals.subtract(wrong);
-/// assert_eq!(totals.value(), Some(1.0));
+/// assert_eq!(table.totals([right, wrong]).value(), Some(0.5));
+/// assert_eq!(table.totals([right]).value(), Some(1.0));
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct CountTable {
@@ -189,7 +187,6 @@ pub struct Totals<'a> {
 
 /// Averages of F1 over sets of labels, as scikit-learn's `f1_score` with `zero_division=1`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct LabelAverages {
     /// F1 of all labels' summed counts. A label that no row expects is a false positive.
     pub micro_f1: f64,
@@ -205,14 +202,6 @@ impl Totals<'_> {
         self.rows += 1;
         for &(column, count) in self.table.row(row) {
             self.sums[column as usize] += u64::from(count);
-        }
-    }
-
-    /// Takes out a row, which must have been added.
-    pub fn subtract(&mut self, row: usize) {
-        self.rows -= 1;
-        for &(column, count) in self.table.row(row) {
-            self.sums[column as usize] -= u64::from(count);
         }
     }
 

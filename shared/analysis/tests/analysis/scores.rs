@@ -284,36 +284,6 @@ fn scores_stay_in_range_and_the_reference_itself_scores_the_maximum() {
 }
 
 #[test]
-fn swapping_rows_gives_exactly_the_totals_of_the_new_rows() {
-    let scorers: [fn(&str, &str) -> RowScore; 3] = [
-        |a, b| TextMetric::Bleu(BleuTokenizer::Char).score(a, &[b]).unwrap(),
-        |a, b| TextMetric::Chrf { word_order: 2 }.score(a, &[b]).unwrap(),
-        |a, b| RowScore::of_labels(&Vec::from_iter(a.split(' ')), &Vec::from_iter(b.split(' '))),
-    ];
-    let mut random = ChaCha8Rng::seed_from_u64(0);
-    for score in scorers {
-        let mut table = CountTable::default();
-        for _ in 0..40 {
-            let score = score(&random_text(&mut random), &random_text(&mut random));
-            push_saved(&mut table, &score.counts.unwrap());
-        }
-        let mut rows = Vec::from_iter(0..20);
-        let mut totals = table.totals(0..20);
-        for _ in 0..200 {
-            let new = random.random_range(0..40);
-            totals.subtract(std::mem::replace(&mut rows[new % 20], new));
-            totals.add(new);
-            let fresh = table.totals(rows.iter().copied());
-            assert_eq!(totals.value(), fresh.value());
-            assert_eq!(totals.label_averages(), fresh.label_averages());
-        }
-        rows.into_iter().for_each(|row| totals.subtract(row));
-        assert_eq!(totals.value(), None);
-        assert_eq!(totals.classes(), []);
-    }
-}
-
-#[test]
 fn long_lines_get_their_exact_lcs() {
     let numbers = |step| String::from_iter((0..10_000).step_by(step).map(|it| format!("{it} ")));
     for variant in [Rouge::Lcs, Rouge::SummaryLcs] {

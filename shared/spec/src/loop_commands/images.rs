@@ -1,4 +1,4 @@
-//! Images of rows and prompts. The released requests are closed, so the images travel beside them.
+//! Images of rows and prompts, which travel beside their request.
 
 use serde::{Deserialize, Serialize};
 

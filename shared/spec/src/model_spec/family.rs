@@ -18,8 +18,8 @@ pub(super) struct Family {
     pub(super) gguf: &'static str,
     /// `model_type` of the multimodal models that have it as their text part.
     pub(super) wrappers: &'static [&'static str],
-    /// `model_type` in `config.json`, if that is another family's. A key then selects this one, which has
-    /// a type of its own because [`ModelSpec`] is closed.
+    /// `model_type` in `config.json`, if that is another family's. A key then selects this one, whose
+    /// [`ModelSpec`] has a type of its own.
     pub(super) variant_of: Option<&'static str>,
     /// Whether older files of these have no `text_config`, or tie the head only in it.
     pub(super) was_flat: bool,

@@ -1,4 +1,4 @@
-//! The form of GPT-2 and its relatives. It follows from `model_type`, because [`ModelSpec`] is closed.
+//! The form of GPT-2 and its relatives. It follows from `model_type`.
 
 use super::ModelSpec;
 

@@ -2,7 +2,7 @@
 
 use super::{Prompting, Recipe};
 
-/// Returns all keys of a recipe that shape a prompt, also those that the released
+/// Returns all keys of a recipe that shape a prompt, also those that
 /// [`DataSettings`](super::DataSettings) has no field for.
 #[must_use]
 pub fn prompting_of_recipe(recipe: &Recipe) -> Prompting {

@@ -39,7 +39,6 @@ pub enum KlEstimator {
 /// Answers to one prompt that `task: generate` writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Keep {
     /// Each completion, in a row of its own.
     #[default]

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// Prompt style that a recipe asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum StyleChoice {
     /// A user's message in the chat template.
     Chat,

@@ -24,7 +24,7 @@ pub use files::{
 };
 pub(crate) use folder::CONVERT_TOKENIZER;
 pub use folder::saved_prompting;
-pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF_QWEN2};
+pub use gguf::PROMPTING as GGUF_PROMPTING;
 pub(crate) use image_format::ImageFormat;
 pub(crate) use words::WordCache;
 

@@ -25,7 +25,6 @@ pub enum SlotKind {
 
 /// Part of a job that a key decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Topic {
     /// Name, place in the queue and notifications.
     Queue,
@@ -47,7 +46,6 @@ pub enum Topic {
 
 /// Property that a key has or lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fact {
     /// Changes how rows or tasks are read and tokenised.
     Rows,

@@ -21,7 +21,6 @@ const FROM_THESE_WEIGHTS: &str = ", which can start from these weights as `init_
     "`{key}` was {then}, now it is {now}; {RESUME_REMEDY}{}",
     if *.has_weights { FROM_THESE_WEIGHTS } else { "" }
 )]
-#[non_exhaustive]
 pub struct ChangedKey {
     /// Name in the recipe.
     pub key: &'static str,

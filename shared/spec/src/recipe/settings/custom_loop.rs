@@ -7,7 +7,6 @@ use super::Recipe;
 
 /// Settings that only a loop has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LoopSettings {
     /// Time without a command after which the trainer pauses and frees its GPU.
     pub idle: Duration,

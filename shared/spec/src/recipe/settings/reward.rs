@@ -122,7 +122,6 @@ pub enum Target {
 
 /// Python function with the signature of TRL's rewards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub struct PythonFunction {
     /// Path of its file, as the recipe names it.
     pub file: String,

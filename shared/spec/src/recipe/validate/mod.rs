@@ -130,7 +130,6 @@ fn checkpointing_level(rules: Rules, file: &RecipeKeys) -> Result<CheckpointingL
 
 /// Key that a recipe must leave out, because it has no meaning beside the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SurplusKey {
     /// Name, which may continue with a dot and a part of the value.
     pub key: String,
