@@ -174,14 +174,14 @@ impl Roster {
         named.map(client).collect()
     }
 
-    /// Returns whether the agents of `roster` are known to leave the GPU's CUDA driver alone.
+    /// Returns whether its agents are known to leave the GPU's CUDA driver alone.
     #[must_use]
     pub fn computes_on_cpu(&self) -> bool {
         self.device == Some(Device::Cpu)
     }
 
     /// Returns whether the numbers in `visible`, a value of `CUDA_VISIBLE_DEVICES`, count as NVML's for
-    /// the agents of `roster`.
+    /// its agents.
     #[must_use]
     pub fn keeps_numbering(&self, visible: &str) -> bool {
         self.device.is_none() || self.kept_numbering.as_deref() == Some(visible)

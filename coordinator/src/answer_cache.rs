@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::answers::index_bytes;
 use fleetune_analysis::contrast::Contrast;
 use fleetune_shared::BlobHash;
 use parking_lot::Mutex;
@@ -51,7 +50,7 @@ impl AnswerCache {
         indexes.insert(0, (blob, answers.clone()));
         indexes.truncate(FILES_MAX);
         indexes.retain(|(_, answers)| {
-            bytes += index_bytes(answers);
+            bytes += answers.index_bytes();
             bytes <= BYTES_MAX
         });
         Ok(answers)

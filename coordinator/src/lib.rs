@@ -73,7 +73,7 @@ pub use backup::{
 pub use preflight::PreflightRunner;
 pub use serve::{
     RecoverOptions, RecoverReport, RestoreOptions, RestoreReport, ServeError, is_isolated, recover,
-    recover_with, restore, restore_isolated, serve,
+    restore, restore_isolated, serve,
 };
 pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

@@ -44,29 +44,23 @@ impl Listener for OwnConnections {
     }
 }
 
-/// Does the same as [`Gateway::start`] for a host that submits as `user`, whose runs it then lists.
-///
-/// # Errors
-/// No port can be opened.
-pub async fn start_gateway(
-    client: Client,
-    host: impl Host + 'static,
-    user: Option<String>,
-) -> io::Result<Gateway> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let url = format!("http://{}", listener.local_addr()?);
-    let service = Arc::new(Service::new(url, Jobs::new(client, Box::new(host)), user));
-    let server = axum::serve(OwnConnections(listener), router(Arc::clone(&service))).into_future();
-    Ok(Gateway { service, _server: AbortOnDropHandle::new(tokio::spawn(server)) })
-}
-
 impl Gateway {
-    /// Listens on a free port of loopback. Its jobs belong to the user of `client`.
+    /// Listens on a free port of loopback. `host` submits as `user`, whose runs the gateway lists;
+    /// `None` stands for the user of `client`.
     ///
     /// # Errors
     /// No port can be opened.
-    pub async fn start(client: Client, host: impl Host + 'static) -> io::Result<Self> {
-        start_gateway(client, host, None).await
+    pub async fn start(
+        client: Client,
+        host: impl Host + 'static,
+        user: Option<String>,
+    ) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let service = Arc::new(Service::new(url, Jobs::new(client, Box::new(host)), user));
+        let server =
+            axum::serve(OwnConnections(listener), router(Arc::clone(&service))).into_future();
+        Ok(Self { service, _server: AbortOnDropHandle::new(tokio::spawn(server)) })
     }
 
     /// Returns the environment variables that direct the SDK to this gateway.

@@ -14,7 +14,6 @@ use super::{
 
 /// Keys of a recipe with the meaning of some keys of other tools.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Borrowed {
     pub keys: Map<String, Value>,
     /// Lines for the user about the keys that have no counterpart.

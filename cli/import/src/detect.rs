@@ -23,7 +23,6 @@ pub fn has_borrowed_value(key: &str, value: &Value) -> bool {
 
 /// Kind of file that a command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Expected {
     /// A recipe or a config.
     Any,

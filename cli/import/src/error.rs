@@ -10,7 +10,6 @@ use thiserror::Error;
 /// Error for a config that gives no recipe.
 #[derive(Debug, Error)]
 #[error("{cause}")]
-#[non_exhaustive]
 pub struct ImportError {
     /// Reason for the failure.
     pub cause: Box<Cause>,
@@ -20,7 +19,6 @@ pub struct ImportError {
 
 /// Kind of an [`ImportError`].
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum Cause {
     /// The config cannot be translated.
     #[error("{0}")]

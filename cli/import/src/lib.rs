@@ -45,7 +45,6 @@ pub use wandb::read_sweep;
 
 /// Training program whose configs can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Tool {
     Axolotl,
     LlamaFactory,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use fleetune_agent::TrainerOutcome;
-use fleetune_agent::local::train_with_models;
+use fleetune_agent::local::train_locally;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
 
@@ -62,7 +62,7 @@ impl Watcher {
                     self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
                 }
             };
-            let training = train_with_models(
+            let training = train_locally(
                 &program,
                 order,
                 recipe_folder,

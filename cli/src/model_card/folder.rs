@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_card::card::bases_of;
 use fleetune_card::publishing::ADAPTER_CONFIG;
 use fleetune_card::{GITIGNORE, IGNORED, ModelCard, README, Source, is_path_of_machine};
 use fleetune_shared::BlobHash;
@@ -54,7 +53,7 @@ pub(crate) fn unedited_card(folder: &Path) -> Result<Option<ModelCard>, Failure>
 /// `dir/name` from a repository of the hub.
 pub(super) fn base_named(written: &str, card: Option<&ModelCard>) -> Source {
     let local = Source::path(written);
-    let is_local = card.is_some_and(|card| bases_of(card) == std::slice::from_ref(&local));
+    let is_local = card.is_some_and(|card| card.bases() == std::slice::from_ref(&local));
     if is_local { local } else { Source::model(written) }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::card::{add_stage, wanted_files};
+use fleetune_card::card::wanted_files;
 use fleetune_card::job::{JobSource, job_card, scored_ancestor};
 use fleetune_card::merge::parents;
 use fleetune_card::{ModelCard, ResultFiles};
@@ -99,7 +99,7 @@ pub(crate) fn card_of_merge(
             _ => None,
         };
         if let Some(made) = made {
-            add_stage(&mut card, &parent.link.content, made);
+            card.add_stage(&parent.link.content, made);
         }
     }
     card_of_folder(folder, card, is_adapter)

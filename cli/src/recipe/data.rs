@@ -12,7 +12,7 @@ use fleetune_data::sources::formats::is_markdown;
 use fleetune_data::sources::layout::layout_warning;
 use fleetune_data::{
     ClassNames, DataFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
-    is_data_file, joined_with, released_files, select_with, temporary_slices,
+    is_data_file, joined, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
 use fleetune_shared::input_names::pack_beside_generated_rows;
@@ -147,7 +147,7 @@ impl DataSets {
         resumes: bool,
     ) -> Result<DataFiles, Failure> {
         let mut files = DataFiles { cache: cache_folder("tokens").ok(), ..DataFiles::default() };
-        let released = resumes.then(|| self.released_sets(recipe)).transpose()?.flatten();
+        let released = resumes.then(|| self.former_sets(recipe)).transpose()?.flatten();
         let settings = &recipe.data;
         let config = settings.config.as_deref();
         let mut trained = Vec::new();
@@ -165,7 +165,7 @@ impl DataSets {
                 (Err(failure), None) => return Err(failure),
             }
         }
-        files.released_sets = released.filter(|released| *released != files.sets);
+        files.former_sets = released.filter(|released| *released != files.sets);
         let tasks = recipe.evaluation.tasks.as_ref().and_then(EvalTasks::file);
         files.tasks = tasks.map(|tasks| self.held_out(tasks.as_ref(), options)).transpose()?;
         let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
@@ -208,7 +208,7 @@ impl DataSets {
             options,
         )?;
         let mut reader = options.reader()?;
-        let file = joined_with(&mut reader, &found.files, &slices_folder())?;
+        let file = joined(&mut reader, &found.files, &slices_folder())?;
         self.finish_reading(reader);
         Ok(file)
     }
@@ -428,7 +428,7 @@ impl DataSets {
     }
 
     /// Returns the training files as the releases chose them; `None` if no release began this run.
-    fn released_sets(&self, recipe: &Recipe) -> Result<Option<Vec<Vec<PathBuf>>>, Failure> {
+    fn former_sets(&self, recipe: &Recipe) -> Result<Option<Vec<Vec<PathBuf>>>, Failure> {
         let (config, split) = (recipe.data.config.as_deref(), recipe.data.split.as_str());
         let mut sets = Vec::new();
         for name in &recipe.data.paths {

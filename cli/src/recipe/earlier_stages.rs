@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use fleetune_card::ModelCard;
-use fleetune_card::card::add_stage;
 use fleetune_card::reference::{Content, Reference, references};
 use fleetune_shared::{Input, InputRole, JobRef, Recipe};
 
@@ -54,7 +53,7 @@ impl EarlierStages {
             let Some(stage) = stage else { continue };
             let content = reference.link.content;
             if stage.files.is_none_or(|files| content.is_subset(&files)) {
-                add_stage(card, &content, stage.card);
+                card.add_stage(&content, stage.card);
             }
         }
     }

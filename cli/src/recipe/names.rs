@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_convert::vocabulary::{SpareRows, add_tokens_with};
+use fleetune_convert::vocabulary::{SpareRows, add_tokens};
 use fleetune_data::chat::tokenizer::prompt_file::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::{Client, ErrorCode};
@@ -258,7 +258,7 @@ pub(super) fn with_tokens(
         folder.display()
     ));
     create_whole(&folder, |new| {
-        add_tokens_with(model, (plain, special), spare, new)?;
+        add_tokens(model, (plain, special), spare, new)?;
         Ok(())
     })?;
     Ok(folder)

@@ -53,7 +53,7 @@ use crate::{Settings, cluster, grpc, recovery, replication};
 use error::Fault;
 pub use error::ServeError;
 pub use folder::is_isolated;
-pub use recover::{RecoverOptions, RecoverReport, recover, recover_with};
+pub use recover::{RecoverOptions, RecoverReport, recover};
 pub use restore::{RestoreOptions, RestoreReport, restore, restore_isolated};
 
 /// Time to wait for open requests when stopping.

@@ -40,22 +40,13 @@ pub struct RecoverReport {
     pub missing: MissingFiles,
 }
 
-/// Does [`recover_with`] the default options. Returns the number of jobs, and the addresses of the
-/// members that were removed.
-///
-/// # Errors
-/// As [`recover_with`].
-pub fn recover(folder: &Path) -> Result<(usize, Vec<String>), ServeError> {
-    recover_with(folder, &RecoverOptions::default()).map(|report| (report.jobs, report.removed))
-}
-
 /// Makes the stopped coordinator in `folder` the only member of its fleet, after a majority is lost
 /// for good. It keeps every entry of its log.
 ///
 /// # Errors
 /// The coordinator runs, the folder has no readable database with a state, or it lacks changes of
 /// the backup.
-pub fn recover_with(folder: &Path, options: &RecoverOptions) -> Result<RecoverReport, ServeError> {
+pub fn recover(folder: &Path, options: &RecoverOptions) -> Result<RecoverReport, ServeError> {
     reduce_to_survivor(folder, options).map_err(ServeError)
 }
 

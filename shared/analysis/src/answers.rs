@@ -336,7 +336,7 @@ impl Answers {
         })
     }
 
-    /// Returns about how much memory `answers` take.
+    /// Returns about how much memory the answers take.
     pub fn index_bytes(&self) -> usize {
         size_of_val(&*self.rows) + self.columns.iter().map(Column::bytes).sum::<usize>()
     }

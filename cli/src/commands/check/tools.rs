@@ -3,14 +3,13 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_rewards::externals::own_externals;
+use fleetune_rewards::Externals;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::Episode;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::{Notice, Recipe};
 use fleetune_train::preflight::Checked;
-use fleetune_train::preflight::training::checks_of;
 use fleetune_train::reward_check::RewardCheck;
 use fleetune_train::reward_check::environments::try_environment;
 use fleetune_train::tasks::TaskSet;
@@ -79,7 +78,7 @@ impl ToolTrial {
     pub(crate) fn try_run(&mut self, recipe: &Recipe, checked: &Checked) -> Result<(), Failure> {
         let Some(folder) = self.untried().map(|it| it.folder.clone()) else { return Ok(()) };
         let roles = [ScorerRole::Reward, ScorerRole::Metric];
-        for (role, check) in roles.into_iter().zip(checks_of(checked)) {
+        for (role, check) in roles.into_iter().zip(checked.checks()) {
             let Some(mut check) = check else { continue };
             if !self.add_environments((role, &mut check), 1)? {
                 break;
@@ -88,7 +87,7 @@ impl ToolTrial {
             let (positions, functions): (Vec<_>, Vec<_>) =
                 listed.filter(|(_, it)| it.python().is_some()).unzip();
             if !functions.is_empty() {
-                let mut externals = own_externals(&functions, &folder)?;
+                let mut externals = Externals::new(&functions, &folder)?;
                 check.add_externals(&positions, |request| externals.score(request, &|| false));
                 check.require_success()?;
             }

@@ -19,7 +19,6 @@ use fleetune_shared::{
     job_ranges,
 };
 use fleetune_train::preflight::tools::set_preflight_toolbox;
-use fleetune_train::preflight::training::checked_steps;
 use fleetune_train::preflight::{Checked, Preflight};
 use tokio::time::timeout;
 
@@ -164,7 +163,7 @@ impl Submitter {
         self.adapter_notes.record(run);
         // The rows of an earlier stage are only an outline.
         let is_outline = run.recipe.data.paths.iter().any(|path| path.starts_with("job:"));
-        if !is_outline && let Some(steps) = checked_steps(&checked) {
+        if !is_outline && let Some(steps) = checked.steps_total() {
             self.rows.record(&run.recipe, steps);
         }
         Ok(Some(checked))

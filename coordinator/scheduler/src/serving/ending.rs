@@ -1,6 +1,5 @@
 //! End of servers: when they are idle, and when other jobs need their GPU.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use fleetune_shared::booking::BookingId;
@@ -143,13 +142,6 @@ impl Tenure {
         let waited_ms = self.now_ms.saturating_sub(since_ms).min(self.running_ms);
         self.idle_ms >= PAUSE_MS || (priority >= self.priority && waited_ms >= Policy::RUN_MS_MIN)
     }
-}
-
-/// Returns the servers that ended before a time.
-#[must_use]
-pub fn ended_before(state: &State, before_ms: u64) -> BTreeSet<JobId> {
-    let old = state.servers().filter(|job| job.ended_ms.is_some_and(|ms| ms < before_ms));
-    old.map(|job| job.id).collect()
 }
 
 /// Returns waiting jobs that could start on the GPU of `lease` if it had no servers, and not with them.

@@ -20,6 +20,6 @@ mod target;
 pub(crate) use reference::{last_job, named_jobs, named_sweep};
 pub(crate) use target::{lack_of_model, makes_model, weights};
 
-pub use ending::{Ending, ServerUse, ended_before, ending};
+pub use ending::{Ending, ServerUse, ending};
 pub use reference::{Reader, Referent, referent};
 pub use target::{Base, NameError, Target, best_job, is_adapter_served_by, names, resolve};

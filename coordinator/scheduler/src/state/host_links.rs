@@ -1,6 +1,5 @@
 //! Buses and host memory that agents have measured, by which plans size and time streamed blocks.
 
-use fleetune_estimate::host::host_reserve_beyond_need;
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_shared::host_link::{HOST_BYTES_CHANGE_MIN, HostLink};
 use fleetune_shared::{AgentName, ByteSize, JobSpec};
@@ -79,7 +78,7 @@ impl State {
         level: Option<StreamingLevel>,
     ) -> ByteSize {
         let level = level.filter(|_| self.host_link(agent).whole_machine);
-        level.map_or(ByteSize(0), |it| host_reserve_beyond_need(&it.host))
+        level.map_or(ByteSize(0), |it| it.host.reserve_beyond_need())
     }
 
     /// Stores the measurements of an agent. An agent that is not listed has none.

@@ -519,7 +519,7 @@ impl Dataset {
         self.store.read(row as usize, start as usize, tokens as usize)
     }
 
-    /// Returns the keys by which a result keeps the classes of `rows`, and no others. `layout` is that of
+    /// Returns the keys by which a result keeps the classes of these rows, and no others. `layout` is that of
     /// the run, with the classes of earlier stages.
     #[must_use]
     pub fn taught_classes(&self, layout: &RowLayout) -> RowLayout {

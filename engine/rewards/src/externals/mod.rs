@@ -345,7 +345,7 @@ impl Externals {
         ordered.into_values().collect()
     }
 
-    /// Lets the judges among `externals` ask `models`. Without any, they fail.
+    /// Lets the judges ask `models`. Without any, they fail.
     #[must_use]
     pub fn with_models(mut self, models: Option<&Arc<dyn ServedModels>>) -> Self {
         for external in &mut self.all {
@@ -356,7 +356,7 @@ impl Externals {
         self
     }
 
-    /// Keeps the errors of `externals` from repeating what [`Externals::logging`] has shown.
+    /// Keeps errors from repeating what [`Self::logging`] has shown.
     #[must_use]
     pub fn with_shown_log(mut self) -> Self {
         for external in &mut self.all {

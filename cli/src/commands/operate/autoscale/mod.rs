@@ -18,7 +18,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches, Subcommand};
-use fleetune_agent::probe::settings::device_of;
 use fleetune_agent::{GpuChoice, GpuSettings};
 use fleetune_loopback::names_loopback;
 use fleetune_proto::client::{host_and_port, split_addresses};
@@ -269,7 +268,7 @@ fn kind_of_agent(arguments: &[String]) -> Result<(GpuKind, Option<u32>), Failure
     let kind = GpuKind {
         vram_bytes: gpu.vram,
         host_memory_bytes: None,
-        device: device_of(&gpu),
+        device: gpu.computing_device(),
         name: gpu.name.unwrap_or_default(),
         compute_capability: None,
         labels: gpu.labels,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use fleetune_agent::probe::DriverSurvey;
-use fleetune_agent::roster::{computes_on_cpu, keeps_numbering};
 use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_agent::{Roster, free_bytes};
 use fleetune_proto::ErrorCode;
@@ -71,7 +70,7 @@ pub(super) async fn machine(
             for (name, client) in roster.observers() {
                 let (name, address) = (name.clone(), roster.address.clone());
                 let banned_kernels = roster.banned_kernels(&name).to_vec();
-                let computes_on_cpu = computes_on_cpu(roster);
+                let computes_on_cpu = roster.computes_on_cpu();
                 let client = client.map_err(to_failure);
                 requests.spawn(async move {
                     let ask = async { within(limit, client?.stat(&[])).await.map(drop) };
@@ -95,7 +94,7 @@ pub(super) async fn machine(
         machine.set_aside.extend(inspected.iter().flat_map(|it| it.set_aside.clone()));
         machine.disks.push((path, inspected.map(|it| it.free)));
     }
-    let is_kept = move |visible: &str| rosters.iter().any(|it| keeps_numbering(it, visible));
+    let is_kept = move |visible: &str| rosters.iter().any(|it| it.keeps_numbering(visible));
     machine.cuda =
         on_thread(DRIVER_WITHIN.max(limit), move || Ok(CudaDriver::open(is_kept)?)).await;
     machine.agents = requests.join_all().await;

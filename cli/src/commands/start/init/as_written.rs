@@ -2,7 +2,6 @@
 //! that the user's keys or an adapter describe.
 
 use fleetune_data::column_names::ExamplePart;
-use fleetune_data::encoding::asked::layout_of_reader;
 use fleetune_data::format::checks::pairs::question_of_pair;
 use fleetune_data::{RowReader, question_and_answer};
 use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeKeys, RowLayout};
@@ -27,7 +26,7 @@ pub(super) fn choice<'a>(
     reader: &RowReader,
 ) -> Choice<'a> {
     let mut choice = Choice { basis: Basis::AsWritten, format, ..Choice::default() };
-    let mut layout = layout_of_reader(reader).clone();
+    let mut layout = reader.layout().clone();
     let names_answer = given.completion_template.is_some() || given.id2label.is_some();
     let is_described = names_answer
         || given.dataset_format.is_some()

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use fleetune_data::chat::images::images_of;
-use fleetune_data::encoding::asked::{TaskRow, read_task};
+use fleetune_data::encoding::asked::TaskRow;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::overlap::{Overlap, RowIds};
@@ -76,7 +76,7 @@ impl Prompts {
         let mut count = 0;
         for file in files {
             let next = rows.for_each_row(file, |row| {
-                match read_task(reader, &row.columns) {
+                match reader.read_task(&row.columns) {
                     Ok(task) => prompts.add(&task),
                     Err(_) => prompts.is_partial = true,
                 }

@@ -8,7 +8,6 @@ use std::process::ExitCode;
 
 use clap::Args;
 use fleetune_agent::ShutdownSignals;
-use fleetune_gateway::server::start_gateway;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
 use fleetune_proto::client::retry::extend_retries;
@@ -121,7 +120,7 @@ impl Loop {
         let named = self.args.send.user.clone().filter(|name| !name.is_empty());
         let user = named.or_else(|| (!client.is_identified()).then(own_user));
         let gateway =
-            start_gateway(client.clone(), ChildSubmitter(*output), user).await.map_err(failed)?;
+            Gateway::start(client.clone(), ChildSubmitter(*output), user).await.map_err(failed)?;
         let status = self.serve(gateway.variables(), &mut signals, output).await?;
         let end = if status == 0 { ScriptEnd::Success } else { ScriptEnd::Failure };
         // Without a script, only a signal ends the gateway.

@@ -307,7 +307,7 @@ mod tests {
         let first = card("system_prompt: \"a: 1\\n# b\"\ntest_split_size: 2\nscorers: [json]", &[]);
         let inputs = [Input { role: InputRole::Adapter, file }];
         let mut second = card("task: dpo\ninit_adapter: first", &inputs);
-        fleetune_card::card::add_stage(&mut second, &[blob].into(), first);
+        second.add_stage(&[blob].into(), first);
         let text = second.markdown();
         let block = text.split_once("```yaml\nstages:\n").unwrap().1.split_once("```").unwrap().0;
         let recipes = read(block).unwrap().stages.into_iter().map(|(name, stage)| {

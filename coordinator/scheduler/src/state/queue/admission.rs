@@ -1,6 +1,6 @@
 //! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
 
-use fleetune_estimate::advice::{advised_keys, smaller_images, streaming_advice};
+use fleetune_estimate::advice::{smaller_images, streaming_advice};
 use fleetune_estimate::{Sizer, changed, changes_to_fit};
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
@@ -145,7 +145,7 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
     let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
     let found = changes.and_then(|changes| {
         let needed = need(&changed(&sizer, recipe, &changes)?);
-        let keys: Vec<_> = changes.into_iter().map(|it| advised_keys(it, recipe.keys())).collect();
+        let keys: Vec<_> = changes.into_iter().map(|it| it.advised_keys(recipe.keys())).collect();
         Some((keys.join(", "), needed))
     });
     let advice = match found {

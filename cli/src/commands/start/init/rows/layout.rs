@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_shared::recipe::DataFormat;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{Device, Notice};
@@ -69,5 +68,5 @@ fn is_chat(planned: &ResolvedRecipe) -> Result<bool, Failure> {
 
 /// Returns the model's tower, or the reason why it takes no images.
 pub(super) fn tower(planned: &ResolvedRecipe) -> Result<Result<Vision, String>, Failure> {
-    Ok(vision_of(&model_format(planned)?).map_err(|error| error.to_string()))
+    Ok(model_format(planned)?.vision().map_err(|error| error.to_string()))
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::chat::tokenizer::image_format::vision_in;
 use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_scheduler::sweep::Values;
@@ -309,5 +308,5 @@ fn visions_of(result: &StageResult) -> Result<Vec<Vision>, Failure> {
         // The job itself then reports a model that takes no images.
         return Ok(Vec::from_iter(vision_in(&result.base.model.path, None).ok()));
     }
-    (0..result.outlines.len()).map(|index| Ok(vision_of(&result.format(index)?)?)).collect()
+    (0..result.outlines.len()).map(|index| Ok(result.format(index)?.vision()?)).collect()
 }
