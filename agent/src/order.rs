@@ -25,6 +25,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Order {
     /// Process ID of the parent. The trainer ends when the parent ends.
     pub(crate) agent_pid: u32,
+    /// Protocol number of the parent. It differs if an upgrade has replaced the program's file.
+    pub(crate) protocol: Option<u32>,
     pub(crate) memory_bytes_limit: ByteSize,
     /// Folders that the trainer may write to, besides reading the system's files. Absent for a
     /// user's own training, which reads files from anywhere.
@@ -221,7 +223,7 @@ pub(crate) struct ScoresRequest<R> {
     pub(crate) is_for_scorers: bool,
 }
 
-/// Scores of each reward. An agent that runs on during an upgrade gives the plain form.
+/// Scores of each reward, with the values of `log_metric` if there are any.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Scored {

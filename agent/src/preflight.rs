@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::order::{Order, OrderedWork, eval_options};
+use crate::order::{Order, OrderedWork};
 use crate::runner::{Launch, Process, TrainerOutcome, finish};
 
 /// Memory limit of the child; `crate::rlimits` adds its slack.
@@ -108,8 +108,9 @@ pub fn preflight_here(
                     .try_for_each(fleetune_serve::SchemaGrammars::check);
                 schema.and_then(|()| preflight.training(&order)).map(|it| it.notices().to_vec())
             }
-            OrderedWork::Eval { order, options, .. } => eval_options(options.as_deref())
-                .and_then(|it| preflight.check_evaluation(&order, &it)),
+            OrderedWork::Eval { order, options, .. } => {
+                options.read(&order).and_then(|it| preflight.check_evaluation(&order, &it))
+            }
             OrderedWork::Merge(order) => preflight.merge(&order).map(|()| Vec::new()),
             _ => Ok(Vec::new()),
         };

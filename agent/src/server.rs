@@ -130,7 +130,7 @@ impl Answer {
 
     async fn send_parts(self, server: Server, ask: v1::Ask) -> Result<(), String> {
         let send = |message, permit| self.to.send(FromServer::of(self.request, message), permit);
-        let endpoint = ask.endpoint().ok_or_else(|| Endpoint::missing(&ask.path))?;
+        let endpoint = Endpoint::at(&ask.path).ok_or_else(|| Endpoint::missing(&ask.path))?;
         // The process runs in the attempt's folder.
         let folder = ask.adapter.as_ref().map(frames::adapter_folder);
         let adapter =

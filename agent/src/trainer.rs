@@ -45,7 +45,7 @@ use serde_json::{Map, Value};
 use crate::isolation::isolate;
 use crate::order::{
     BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
-    ScoresReply, ScoresRequest, TOOLS, ToolsReply, eval_options, write_request,
+    ScoresReply, ScoresRequest, TOOLS, ToolsReply, write_request,
 };
 use crate::rlimits::set_limits;
 use crate::server::serve;
@@ -226,7 +226,7 @@ fn execute(
         }
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
         OrderedWork::Eval { order: evaluation, options, cache, streamed_blocks } => {
-            let mut options = eval_options(options.as_deref())?;
+            let mut options = options.read(evaluation)?;
             let tools = toolbox(&options, tool_replies)?;
             set_toolbox(&mut options, tools);
             if *streamed_blocks > 0 {

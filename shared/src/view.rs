@@ -1,11 +1,14 @@
 //! Read-only views of jobs, agents and the fleet, for front ends.
 //!
 //! `scheduler` creates them from its state, `proto` transfers them and `cli` displays them.
-//! `docs/contributing/compatibility.md` says how to add a field.
+//! `docs/contributing/compatibility.md` says how to add a field. In a type that derives
+//! `JsonSchema`, the comments of fields are text of `docs/reference/json.md`, and the attributes of
+//! `schemars` give the names that `--output json` prints.
 
 use std::collections::BTreeMap;
 
 use fleetune_spec::job_kind::JobKind;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,7 +27,7 @@ use crate::{
 };
 
 /// Full view of a job. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobView {
     /// Id of the job.
     pub id: JobId,
@@ -42,29 +45,34 @@ pub struct JobView {
     /// Recipe keys set by the sweep, with their values.
     pub sweep_keys: BTreeMap<String, String>,
     /// Phase of the job.
+    #[schemars(with = "Value")]
     pub phase: JobPhase,
     /// Current or last attempt; 0 before the first.
     pub attempt: Attempt,
     /// Agent of the current or last attempt.
     pub agent: Option<AgentName>,
-    /// Memory estimate for the device that the job runs on or would run on.
+    /// [The parts of the memory estimate](#parts-of-an-estimate) for the device that the job runs
+    /// on or would run on.
     pub estimate: Estimate,
     /// Time of submission.
+    #[schemars(rename = "submitted")]
     pub submitted_ms: u64,
     /// Time at which the first trainer had loaded its inputs and began to work.
+    #[schemars(rename = "started")]
     pub started_ms: Option<u64>,
     /// Time at which the job ended.
+    #[schemars(rename = "ended")]
     pub ended_ms: Option<u64>,
     /// Total number of optimizer steps, once a trainer has reported it.
     pub steps_total: Option<u64>,
-    /// Metrics of the last reported step.
+    /// [The metrics](#metrics-and-logs) of the last reported step.
     pub latest: Option<StepMetrics>,
     /// Rewards so far, if the job learns from them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewards: Option<RewardProgress>,
     /// Optimizer step of the last checkpoint.
     pub checkpoint_step: Option<u64>,
-    /// Totals of a successful run.
+    /// [The totals](#summary-of-a-run) of a job that has succeeded.
     pub summary: Option<TrainSummary>,
     /// Published result.
     pub artifact: Option<Artifact>,
@@ -72,13 +80,14 @@ pub struct JobView {
     pub lineage: Option<Lineage>,
     /// Time at which the stored files were removed. The job has no artifact after that.
     #[serde(default)]
+    #[schemars(rename = "files_removed")]
     pub files_removed_ms: Option<u64>,
     /// Failure of the last attempt that ended without a result.
     pub failure: Option<FailureView>,
     /// Most recent attempts that have ended, with reserved and measured memory.
     #[serde(default)]
     pub attempts: Vec<AttemptRecord>,
-    /// State of the out-of-memory retry, if the job ran out of memory.
+    /// [How the job is tried since it ran out of memory](#retries-after-oom).
     #[serde(default)]
     pub oom_retry: Option<OomRetryView>,
     /// Reason for waiting in one line: for a GPU, or within its attempt.
@@ -86,14 +95,18 @@ pub struct JobView {
     /// Expected start time, if known. Only set in lists of jobs, because it changes with every
     /// event.
     #[serde(default)]
+    #[schemars(rename = "expected_start")]
     pub expected_start_ms: Option<u64>,
     /// Recipe as JSON; empty for merges.
+    #[schemars(skip)]
     pub recipe_json: String,
     /// Input files. A merge of the job's adapter uses the same base model.
+    #[schemars(with = "Value")]
     pub inputs: Vec<Input>,
     /// Configuration of the base model.
+    #[schemars(with = "Value")]
     pub model: ModelSpec,
-    /// Last checkpoint, while its files are stored.
+    /// [The files](#files-and-lineage) of the last checkpoint, while they are stored.
     #[serde(default)]
     pub checkpoint: Option<Artifact>,
     /// Request to end the job before its last step, also after the job has ended that way.
@@ -107,6 +120,7 @@ pub struct JobView {
     pub gpu_ms: u64,
     /// Device that computes or computed the current or last attempt.
     #[serde(default)]
+    #[schemars(with = "Value")]
     pub device: Option<Device>,
     /// Jobs that have evaluated the result or a checkpoint, oldest first.
     #[serde(default)]
@@ -116,12 +130,14 @@ pub struct JobView {
     pub annotation: Annotation,
     /// Kind of the job. `kind` calls a loop `train`.
     #[serde(default = "unstated_kind")]
+    #[schemars(with = "Value")]
     pub job_kind: JobKind,
     /// Its ending, and the word for it.
     #[serde(flatten)]
     pub status: Status,
     /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
     pub chosen_by: Option<ChosenBy>,
     /// Whether a loop ends or has ended because of an error or a signal in its script.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -137,21 +153,24 @@ pub struct JobView {
     pub quantization: Option<String>,
     /// Score that is shown first, for a training and for a succeeded evaluation or generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
     pub main_score: Option<MainScore>,
     /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
     /// result. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score_mark: Option<String>,
-    /// Expiry of its files, only in the view of a single job.
+    /// Expiry of its files. Lists lack it, and so does a job to which no time of retention applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Box<JobRetention>>,
-    /// Check of a training's result. Lists lack it.
+    /// [The check of its result](evaluation.md#the-check-of-a-result). Only a training that has
+    /// succeeded has it, and lists lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Box<ResultCheck>>,
     /// Users with whom the job is shared, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
-    /// Whether the fleet's servers answer requests with its weights. Lists lack it.
+    /// True while its weights are [being served](job-rules.md#removals), and else absent. Lists
+    /// lack it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub served: bool,
 }
@@ -221,19 +240,19 @@ impl JobView {
 }
 
 /// Expiry of the files of a job that has ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobRetention {
-    /// Time after which they are removed; `None` while something keeps them. An outage delays it.
+    /// Time after which they are removed; `null` while something keeps them. An outage delays it.
     pub expires_ms: Option<u64>,
-    /// The tag or the unfinished work that keeps them, such as "job 7".
+    /// The tag, unfinished work or server that keeps them, such as "job 7".
     pub kept_by: Option<String>,
     /// Tags of which any one keeps a job.
     pub keep_tags: Vec<String>,
 }
 
 /// Short view of a job for lists, without recipe, inputs and attempts.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobSummary {
     /// Number of the job.
     pub id: JobId,
@@ -241,131 +260,155 @@ pub struct JobSummary {
     pub name: String,
     /// `train`, `generate`, `merge`, `eval` or `serve`. A loop has `train`.
     pub kind: String,
-    /// Its owner; empty if unknown.
+    /// Its owner; empty for a server, and if unknown.
     #[serde(default)]
     pub user: String,
     /// Its priority.
     pub priority: i32,
     /// Sweep that the job belongs to.
     pub sweep: Option<String>,
-    /// Recipe keys that the sweep set for the job, with their values.
+    /// The values that it got from the sweep, as texts, and the keys of `--set` with their values
+    /// as written.
     pub sweep_keys: BTreeMap<String, String>,
-    /// Current phase.
+    /// `queued`, `assigned`, `running`, `succeeded`, `failed` or `cancelled`. A trial of a sweep
+    /// can also be `paused` or `pruned`, and a loop `paused`.
+    #[schemars(with = "Value")]
     pub phase: JobPhase,
     /// Number of the current or last attempt; 0 before the first.
     pub attempt: Attempt,
     /// Agent of the current or last attempt.
     pub agent: Option<AgentName>,
     /// Estimated memory on the device that the job runs on or would run on.
+    #[schemars(with = "u64")]
     pub vram_bytes_needed: ByteSize,
     /// Measured peak memory, after the job has succeeded.
+    #[schemars(with = "Value")]
     pub vram_bytes_peak: Option<ByteSize>,
     /// Time of the submission.
+    #[schemars(rename = "submitted")]
     pub submitted_ms: u64,
-    /// Time at which the first trainer had loaded its inputs and began to work.
+    /// Time at which the first trainer had loaded its model. A start or an end during an outage has
+    /// the time at which the coordinator learned of it; `gpu_ms` is then the measure of its work.
+    #[schemars(rename = "started")]
     pub started_ms: Option<u64>,
     /// Time of the end.
+    #[schemars(rename = "ended")]
     pub ended_ms: Option<u64>,
-    /// Number of completed steps, as last reported.
+    /// Number of completed steps, also after it was cancelled or has failed. The steps of a
+    /// `generate` job count prompts.
     pub steps: Option<u64>,
-    /// Loss of the last completed step; `None` for merges.
+    /// Loss of the last completed step; `null` for merges.
     pub loss: Option<f64>,
-    /// Loss on held-out rows: that of the result, or without one that of the last evaluation.
+    /// Last loss on the validation set. For a job with a result, it is that of the kept weights.
     #[serde(default)]
     pub eval_loss: Option<f64>,
-    /// Lowest loss of an evaluation on held-out rows.
+    /// Lowest loss on the validation set.
     #[serde(default)]
     pub eval_loss_best: Option<f64>,
-    /// Rewards so far, if the job learns from them.
+    /// [The progress of reinforcement learning](#rewards), only for a job that learns from rewards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewards: Option<RewardProgress>,
     /// Throughput of the last completed step, or of the whole run after the job has succeeded.
     pub tokens_per_second: Option<f64>,
-    /// Total number of steps; `None` until the trainer has reported it.
+    /// Total number of steps; `null` until the trainer has reported it.
     pub steps_total: Option<u64>,
     /// Step of the last checkpoint.
     pub checkpoint_step: Option<u64>,
-    /// Failure of the last attempt, with a shortened message.
+    /// The last failure. Lists shorten its message.
     pub failure: Option<FailureView>,
-    /// Reason why the job waits, in one line; `None` if it waits for nothing.
+    /// Why a queued job waits, in one line. In `job show`, it also says what a running attempt
+    /// waits for.
     pub waiting: Option<String>,
-    /// Expected start time, if measured throughput allows a prediction.
+    /// Expected start of a queued job, if measured throughput allows a prediction.
+    #[schemars(rename = "expected_start")]
     pub expected_start_ms: Option<u64>,
     /// Expected end of a job on a GPU, if known.
     #[serde(default)]
     pub expected_end_ms: Option<u64>,
-    /// Published result; only in lists with [`JobFilter::results`].
+    /// [The files of the result](#files-and-lineage). A list has them only with details or results.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub artifact: Option<Artifact>,
-    /// Lineage of the result; only in lists with [`JobFilter::results`].
+    /// [What the result was made from](#files-and-lineage), wherever there is `artifact`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
-    /// Whether the job ends or has ended before its last step, on request.
+    /// Whether the job was asked to end before its last step.
     #[serde(default)]
     pub stopped: bool,
     /// Time for which the job had a GPU, in milliseconds.
     #[serde(default)]
     pub gpu_ms: u64,
-    /// Device that computes or computed the current or last attempt.
+    /// `cuda`, or `cpu` if a CPU stands in for the GPU in the current or last attempt.
     #[serde(default)]
+    #[schemars(with = "Value")]
     pub device: Option<Device>,
-    /// Base model as the recipe names it; `None` without a recipe.
+    /// Base model as the recipe names it; `null` without a recipe.
     #[serde(default)]
     pub model_name: Option<String>,
     /// Data sets as the recipe names them.
     #[serde(default)]
     pub data_names: Vec<String>,
-    /// Whether the caller may not read the job, so that only its public fields are set.
+    /// Whether you may not read the job, so that only its public fields are set.
     #[serde(default)]
     pub private: bool,
-    /// Reason why the coordinator has ended a server.
+    /// Why the coordinator has ended a server; absent otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_reason: Option<String>,
-    /// Values measured by an evaluation job, or the scores of a training's result on its tasks.
+    /// Scores by name, if there are any: those of an `eval` job, or those of a training's result on
+    /// its tasks, such as `eval_exact_match`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub results: BTreeMap<String, f64>,
     /// Tags and note.
     #[serde(flatten)]
     pub annotation: Annotation,
-    /// Kind of the job. `kind` calls a loop `train`.
+    /// The same as `kind`, but `loop` for a loop, and `unknown` for a kind of a later version.
     #[serde(default = "unstated_kind")]
+    #[schemars(with = "Value")]
     pub job_kind: JobKind,
     /// Its ending, and the word for it.
     #[serde(flatten)]
     pub status: Status,
-    /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
+    /// The `metric` and `value` of `metric_for_best_model` for the kept weights, unless that is the
+    /// loss or the reward. A running job has the value of its last evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
     pub chosen_by: Option<ChosenBy>,
-    /// Whether a loop ends or has ended because of an error or a signal in its script.
+    /// `true` if an error or a signal in its script ends or has ended a loop; absent otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub script_failed: bool,
-    /// Most tokens of an answer that an evaluation job generates.
+    /// Most tokens of an answer, only for an evaluation. It is absent once the scores show that
+    /// nothing was generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u32>,
-    /// The same limit, for an evaluation that has generated no answer under it.
+    /// The same limit, once the scores show that nothing was generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unused_max_new_tokens: Option<u32>,
-    /// Format in which an evaluation job quantises its base, such as `nf4`.
+    /// For an evaluation that quantises its base as the training did: `nf4`, `fp4`, either with
+    /// `-dq` for quantised scales, or `int8`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantization: Option<String>,
-    /// Score that is shown first, for a training and for a succeeded evaluation or generation.
+    /// Name of [the main score](evaluation.md#main-score), without `eval_`, for a training and for
+    /// an evaluation or generation that has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Value")]
     pub main_score: Option<MainScore>,
-    /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
-    /// result. The text is untrusted.
+    /// If the scores of its result have [spoiled rows](evaluation.md#spoiled-rows), a clause that
+    /// counts them. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score_mark: Option<String>,
     /// Expiry of its files, only in the view of a single job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub retention: Option<Box<JobRetention>>,
     /// Check of a training's result. Lists lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub check: Option<Box<ResultCheck>>,
-    /// Users with whom the job is shared, in order.
+    /// Users with whom the job is shared; absent if there are none, or if the job is private.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
     /// Whether the fleet's servers answer requests with its weights. Lists lack it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
     pub served: bool,
 }
 
@@ -617,9 +660,10 @@ pub struct JobPage {
 }
 
 /// Why an attempt ended without a result.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FailureView {
-    /// Cause of the failure; `None` if the attempt was lost.
+    /// `input`, `out_of_memory`, `diverged`, `machine`, `hung`, or `null` if the attempt was lost.
+    #[schemars(with = "Value")]
     pub kind: Option<FailureKind>,
     /// Error message.
     pub message: String,
@@ -640,19 +684,21 @@ pub enum OomRetryKind {
 }
 
 /// State of a job's out-of-memory retry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OomRetryView {
-    /// Last stage.
+    /// Last stage: `smaller_micro_batch`, `more_checkpointing` or `bigger_gpu`.
+    #[schemars(with = "Value")]
     pub kind: OomRetryKind,
-    /// Changes to the recipe; `None` for merges.
+    /// Settings that replace those of the recipe; `null` for merges.
     pub change: Option<BatchChange>,
     /// Minimum memory of the next reservation.
     #[serde(alias = "vram_bytes_least")]
+    #[schemars(with = "u64")]
     pub vram_bytes_min: ByteSize,
 }
 
 /// Full view of an agent.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentView {
     /// Name of the agent.
     pub name: AgentName,
@@ -665,29 +711,37 @@ pub struct AgentView {
     pub draining: bool,
     /// Resources that the agent offers.
     pub offer: Offer,
-    /// Last reported state of its GPU; `None` for a declared GPU.
+    /// Last reported state of its GPU; `null` for a declared GPU.
     pub telemetry: Option<Telemetry>,
     /// Memory reserved for jobs.
+    #[schemars(with = "u64")]
     pub vram_bytes_reserved: ByteSize,
-    /// Memory available to a new job.
+    /// Memory that a new job could get, which is 0 while the agent takes none.
     #[serde(alias = "vram_bytes_open")]
+    #[schemars(with = "u64")]
     pub vram_bytes_available: ByteSize,
-    /// Jobs assigned to the agent.
+    /// Numbers of the jobs that are assigned to the agent.
     pub jobs: Vec<JobId>,
     /// Accuracy of the reservations on its GPU.
     #[serde(default)]
+    #[schemars(with = "Value")]
     pub accuracy: Accuracy,
     /// Whether it ends when it is idle, as in an allocation of a cluster.
     #[serde(default)]
     pub temporary: bool,
     /// Booking that has its GPU.
+    #[schemars(with = "Value")]
     pub booking: Option<BookingView>,
-    /// Speed as a share of the fastest card's; `None` until it or its GPU model was compared.
+    /// Its measured speed, where the fastest GPU has 1. It is `null` until jobs have compared it or
+    /// its GPU model with the others.
     pub relative_speed: Option<f64>,
-    /// Bus and lockable memory, as its agent has measured them.
+    /// Bus and lockable memory, as [the self-test](../operate/gpus.md#the-bus-and-locked-memory)
+    /// has measured them.
     #[serde(default)]
     pub host_link: HostLink,
-    /// Version to install, if it has another protocol number than the coordinator and gets no new job.
+    /// The version to install, as a sentence, if the agent gets no new job because
+    /// [its version](../operate/upgrade.md#different-versions) differs. Otherwise the key is
+    /// missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_upgrade: Option<String>,
 }
@@ -763,11 +817,11 @@ pub struct CalibrationView {
 }
 
 /// Explanation why a job waits or was refused, with the values of every GPU.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     /// Summary in one sentence.
     pub summary: String,
-    /// Memory estimate of the job.
+    /// [The parts of the job's memory estimate](#parts-of-an-estimate).
     pub estimate: Estimate,
     /// Jobs that are ahead in the queue.
     pub ahead: Vec<JobId>,
@@ -780,37 +834,46 @@ pub struct Explanation {
     /// Reason why the start time is unknown, or what the prediction ignores.
     #[serde(default)]
     pub start_note: Option<String>,
-    /// State of the out-of-memory retry, if the job ran out of memory.
+    /// [How the job is tried since it ran out of memory](#retries-after-oom).
     #[serde(default)]
     pub oom_retry: Option<OomRetryView>,
-    /// Limits of the job's user that concern it.
+    /// The [quotas](../operate/scheduling-and-quotas.md) that concern the job, only if there are
+    /// any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<JobLimit>,
 }
 
 /// Verdict of one GPU on a job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GpuVerdict {
     /// Agent that offers the GPU.
     pub agent: AgentName,
-    /// The GPU.
+    /// [The GPU](#agents).
+    #[schemars(with = "Value")]
     pub gpu: Gpu,
     /// Memory that the job needs on this GPU.
+    #[schemars(with = "u64")]
     pub vram_bytes_needed: ByteSize,
     /// Memory reserved for other jobs.
+    #[schemars(with = "u64")]
     pub vram_bytes_reserved: ByteSize,
     /// Memory used by processes other than Fleetune's.
+    #[schemars(with = "u64")]
     pub vram_bytes_foreign: ByteSize,
     /// Safety margin that is never reserved.
+    #[schemars(with = "u64")]
     pub vram_bytes_margin: ByteSize,
     /// Memory available to a new job.
     #[serde(alias = "vram_bytes_open")]
+    #[schemars(with = "u64")]
     pub vram_bytes_available: ByteSize,
     /// Number of jobs on the GPU.
     pub jobs: u32,
     /// Maximum number of concurrent jobs.
     pub jobs_max: u32,
-    /// Result of the check.
+    /// `fits`, `busy` (no memory now), `full` (no further job now), `unsuitable`, `too_small`,
+    /// `disconnected`, `draining` or `unavailable`.
+    #[schemars(with = "Value")]
     pub verdict: Verdict,
     /// Requirement that is not met, or reason why the GPU gets no jobs.
     #[serde(alias = "lacks")]

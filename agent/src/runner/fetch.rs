@@ -11,6 +11,7 @@ use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_proto::client::download::sources::BaseFile;
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_shared::inputs::encoder_memory;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, Input, InputRole, JobFolder,
     JobSpec, ModelSpec, Source, Work,
@@ -106,6 +107,7 @@ impl Start {
         let beside = streamed + encoder_memory(&self.spec.inputs).0;
         let order = Order {
             agent_pid: std::process::id(),
+            protocol: Some(PROTOCOL),
             memory_bytes_limit: ByteSize(own.0.saturating_add(beside)),
             folders: Some(folders),
             inputs: Some(workspace.root().to_owned()),

@@ -142,7 +142,10 @@ fn scorers_of(job: &JobFolder) -> Result<Vec<Scorer>, String> {
 
 /// Reads the options of a job that is an evaluation.
 fn eval_options_of(job: &JobFolder) -> Result<Option<EvalOptions>, String> {
-    let Some(evaluation) = JobEvaluation::of_spec(job.spec()) else { return Ok(None) };
+    let Some((eval, evaluation)) = job.spec().evaluation().zip(JobEvaluation::of_spec(job.spec()))
+    else {
+        return Ok(None);
+    };
     for path in evaluation.setting_files().map(|input| job.path_of(input)) {
         let meta = path.metadata().map_err(|error| format!("{}: {error}", path.display()))?;
         if meta.len() > JobEvaluation::FILE_BYTES_MAX.0 {
@@ -152,7 +155,9 @@ fn eval_options_of(job: &JobFolder) -> Result<Option<EvalOptions>, String> {
         }
     }
     let path = options_file(job).ok_or("the evaluation has Python files and no scorers")?;
-    EvalOptions::read(&path).map(Some).map_err(|error| error.to_string())
+    EvalOptions::read(Some(&path), eval.defaults_edition)
+        .map(Some)
+        .map_err(|error| error.to_string())
 }
 
 /// Returns the owner's sandbox if this machine enforces it, and else says why not.

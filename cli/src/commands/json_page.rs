@@ -30,4 +30,3 @@ pub(super) const SECTIONS: &[&[Section]] = &[
     &[commands::DOCS, commands::DEMO, commands::EXAMPLE, commands::OTHERS],
     &[commands::ERRORS, commands::ERROR_CODES],
 ];
-

@@ -6,7 +6,8 @@ mod cli;
 mod help;
 mod inference;
 mod job_log;
-pub(crate) mod json_sections;
+mod json_page;
+mod json_sections;
 mod lessons;
 mod local_run;
 mod one_key;
@@ -28,6 +29,12 @@ pub(crate) use help::{command_line, with_summary};
 
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_to_the_end};
+use crate::manual::Program;
+
+/// Returns the definitions from which the manual generates its reference pages.
+pub(crate) fn program() -> Program {
+    Program { line: command_line(), json: json_page::SECTIONS }
+}
 
 /// Commands and their arguments, in the order of the manual.
 // A command's help is the doc comment of its type. One on its variant would replace that.

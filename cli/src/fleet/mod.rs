@@ -45,7 +45,8 @@ pub(crate) use folders::{
     SERVICE_FOLDER, bytes_in, config_folder, data_folder, scratch_folder, xdg_folder,
 };
 pub(crate) use follow::{
-    FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
+    FollowMode, FollowedEvent, MultiJobWatch, follow, format_evaluation, format_metrics,
+    format_step,
 };
 pub(crate) use group_query::GroupQuery;
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
@@ -66,7 +67,7 @@ pub(crate) use resolver::Selected;
 pub(crate) use scored::{scored_jobs, scored_versions};
 pub(crate) use selector::Selector;
 pub(crate) use submission::{
-    FurtherStages, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
+    FurtherStages, Started, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{fleet_user, is_foreign};

@@ -36,7 +36,7 @@ const VISION_PARTS: [&str; 7] = [
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
 
 fn kind(job: &JobSummary) -> Option<&'static str> {
-    ResultKind::of(job).map(ResultKind::as_str)
+    job.result_kind().map(ResultKind::as_str)
 }
 
 /// Returns a cell with a user's text, or with a dash for none.

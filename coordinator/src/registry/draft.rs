@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_card::ModelCard;
-use fleetune_card::card::{ranking_on, warnings_on};
 use fleetune_card::registered::{
     base_names, is_kept_in_version, validation_scores, without_other_hashes,
 };
@@ -161,10 +160,10 @@ impl Draft {
         let card = card.map(|card| without_other_hashes(card, &own));
         let validation = card.as_ref().map(validation_scores).unwrap_or_default();
         // The recipe of a later version ranks by a metric that this one cannot tell.
-        let ranking = card.as_ref().and_then(|card| ranking_on(card).ok());
+        let ranking = card.as_ref().and_then(|card| card.ranking().ok());
         let ranking = ranking.filter(|_| !validation.is_empty());
         let (main, goal) = ranking.map(|it| (MainScore::of_training(&it.metric), it.goal)).unzip();
-        let warnings = card.iter().flat_map(warnings_on).take(WARNINGS_MAX);
+        let warnings = card.iter().flat_map(ModelCard::warnings).take(WARNINGS_MAX);
         let warnings = warnings.map(|it| abridged(it, WARNING_CHARS_MAX)).collect();
         let text = card.map(|card| serde_json::json!(card).to_string());
         if let Some(bytes) = text.as_ref().map(String::len).filter(|it| *it > CARD_BYTES_MAX) {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::job::{EvalSpec, EvalTower};
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::recipe::CheckpointingLevel;
+use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
@@ -267,6 +269,28 @@ fn a_spec_reaches_its_agent() {
     let merge = JobSpec { work: Work::Merge(MergeSpec { adapter_of: Some(JobId(4)) }), ..spec() };
     assert_eq!(received(&merge), merge);
     assert_eq!(received(&spec()), spec());
+}
+
+#[test]
+fn an_evaluation_keeps_all_its_fields_and_needs_a_known_edition() {
+    let tower = EvalTower { cpu_bytes: 4, gpu_bytes: 5, quantization: None };
+    let eval = EvalSpec {
+        no_base: true,
+        may_stream: true,
+        tower: Some(tower),
+        defaults_edition: Edition::FIRST,
+        ..EvalSpec::default()
+    };
+    let received = |eval| {
+        let sent = to_json(&JobSpec { work: Work::Eval(eval), ..spec() });
+        checks::job(from_json(&sent).unwrap()).ok().map(|spec| spec.work)
+    };
+    assert_eq!(received(eval), Some(Work::Eval(eval)));
+    for defaults_edition in [Edition::unstated(), Edition(Edition::NEWEST.0 + 1)] {
+        assert_eq!(received(EvalSpec { defaults_edition, ..eval }), None);
+    }
+    let huge = Some(EvalTower { gpu_bytes: u64::MAX, ..tower });
+    assert_eq!(received(EvalSpec { tower: huge, ..eval }), None);
 }
 
 #[test]

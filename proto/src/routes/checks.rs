@@ -20,6 +20,14 @@ pub fn job(spec: JobSpec) -> Checked<JobSpec> {
         Work::Train { recipe } => {
             Work::Train { recipe: Box::new(job_recipe(&recipe).field("recipe")?) }
         }
+        Work::Eval(eval) => {
+            let edition = eval.defaults_edition.checked();
+            edition.map_err(|error| ConvertError::of("eval", refused(&error)))?;
+            if let Some(tower) = eval.tower {
+                size("eval.tower", tower.cpu_bytes.max(tower.gpu_bytes))?;
+            }
+            Work::Eval(eval)
+        }
         work => work,
     };
     check_model(&spec.model).field("model")?;

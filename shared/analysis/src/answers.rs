@@ -6,6 +6,7 @@ use std::io::{self, BufRead};
 use std::sync::OnceLock;
 
 use fleetune_spec::labels::Label;
+use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,15 +65,17 @@ impl Metric {
 }
 
 /// Summary of the answers of one model.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Analysis {
     /// Number of answers, also those without a verdict.
     pub rows: usize,
-    /// Main metric; `None` if no answer has a verdict.
+    /// The main one of the metrics that count verdicts; `null` if no answer has a verdict.
+    #[schemars(with = "Value")]
     pub metric: Option<Metric>,
-    /// Share of right answers by each metric.
+    /// Share of right answers by each of these metrics.
+    #[schemars(with = "BTreeMap<String, Share>")]
     pub scores: BTreeMap<Metric, Share>,
-    /// Scores by class, if the rows of the main metric expect labels.
+    /// Scores by class; `null` unless the rows of the main metric expect labels.
     pub labels: Option<Labels>,
 }
 

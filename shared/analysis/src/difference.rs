@@ -9,7 +9,6 @@ use crate::statistics::Share;
 
 /// Difference between the right answers of two models.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Difference {
     /// Metric that is compared.
     #[schemars(with = "serde_json::Value")]
@@ -31,7 +30,6 @@ pub struct Difference {
 
 /// Rows that only one of two models gets right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Discordant {
     /// Those of the first.
     pub only_first: usize,

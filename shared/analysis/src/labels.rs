@@ -17,7 +17,6 @@ const COMMONEST: usize = 20;
 
 /// Scores of answers that are labels.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Labels {
     /// Unweighted mean of the classes' F1.
     pub macro_f1: f64,
@@ -33,7 +32,6 @@ pub struct Labels {
 
 /// Scores of one label.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Class {
     /// Its text.
     pub label: String,
@@ -49,7 +47,6 @@ pub struct Class {
 
 /// One label answered for another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Confusion {
     /// The right label.
     pub expected: String,
@@ -61,7 +58,6 @@ pub struct Confusion {
 
 /// Answer that is no label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct StrayAnswer {
     /// Its text; of a long one, the start.
     pub answer: String,

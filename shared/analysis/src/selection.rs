@@ -27,7 +27,6 @@ pub enum Verdict {
 /// Conditions on the answers in a list.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Filter {
     /// Their verdict.
     pub verdict: Verdict,

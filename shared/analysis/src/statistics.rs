@@ -27,7 +27,6 @@ pub struct Estimate {
 
 /// Share of right answers, with Wilson's 95 % score interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Share {
     /// Right answers.
     pub right: usize,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -131,16 +132,17 @@ impl RewardRequest {
 }
 
 /// Answer with its rewards.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SampleAnswer {
     /// Text of the prompt, or of its last message.
     pub prompt: String,
     /// Text of the answer.
     pub completion: String,
-    /// Weighted sum of `rewards`; `None` if there are none.
+    /// Weighted sum of `rewards`; `null` if there are none.
     pub reward: Option<f64>,
     /// Scores by the names of the rewards that gave one.
     pub rewards: BTreeMap<String, f64>,
-    /// Advantage over the other answers to its prompt, for GRPO and RLOO.
+    /// Advantage over the other completions of its prompt for `grpo` and `rloo`, and otherwise
+    /// `null`.
     pub advantage: Option<f64>,
 }

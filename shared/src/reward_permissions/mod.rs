@@ -12,6 +12,7 @@ use fleetune_spec::recipe::settings::user_code::HasUserCode;
 use fleetune_spec::secret_words::SecretWords;
 use http::Uri;
 use http::uri::Authority;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::reward::{PythonFunction, Target};
@@ -30,14 +31,16 @@ const TEXT_BYTES_MAX: usize = 4096;
 const DEFAULT_PORTS: [u16; 2] = [80, 443];
 
 /// Rewards that an agent runs for jobs. The default allows none.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RewardPermissions {
     /// Values of `--allow-reward-command`.
+    #[schemars(with = "serde_json::Value")]
     pub commands: BTreeSet<AllowedCommand>,
     /// Values of `--allow-reward-host`.
+    #[schemars(with = "serde_json::Value")]
     pub hosts: BTreeSet<AllowedHost>,
-    /// Whether `--allow-reward-python` is given, and its sandbox works.
+    /// True if `--allow-reward-python` is given and its sandbox works; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub python: bool,
 }
@@ -239,7 +242,8 @@ pub struct AllowedHost {
 }
 
 impl AllowedHost {
-    /// Returns the host and port to which the HTTP client connects for `url`. Uses its parser.
+    /// Returns the host and port to which the HTTP client connects for `url`. The client takes
+    /// both from a [`Uri`] too.
     fn of_url(url: &str) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
         let default = match uri.scheme_str()? {

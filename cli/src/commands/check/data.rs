@@ -9,20 +9,17 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use fleetune_data::sources::formats::is_markdown;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
+use fleetune_rewards::Externals;
 use fleetune_rewards::externals::comparison::compare_with_sandbox;
-use fleetune_rewards::externals::{own_externals, with_models};
-use fleetune_shared::notice::reworded_notice;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::recipe::{OneOrMany, RecipeKeys};
 use fleetune_shared::{Device, Notice, TrainOrder};
-use fleetune_train::preflight::all_rows::{AllRows, read_all_rows};
+use fleetune_train::preflight::all_rows::AllRows;
 use fleetune_train::preflight::images::check_run_images;
 use fleetune_train::preflight::tools::set_preflight_toolbox;
-use fleetune_train::preflight::training::unlogged_warnings;
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
-use fleetune_train::reward_check::outcomes::{add_check_warning, outcomes_of};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -108,7 +105,7 @@ impl Check {
         set_preflight_toolbox(&mut checker.preflight, tools.start(&order.recipe, &disk.folder)?);
         let AllRows {
             check: checked, training, held_out, images, mut rewards, mut scorers, ..
-        } = read_all_rows(&mut checker.preflight, &order, self.rows)?;
+        } = checker.preflight.all_rows(&order, self.rows)?;
         checker.said.extend(checked.preview.notes.iter().cloned());
         let models = served_models(context, planned.recipe.all_scorers())?;
         for (role, check) in
@@ -120,7 +117,7 @@ impl Check {
             let all = planned.recipe.scorers_as(role);
             let output = context.output;
             let note = move |line: String| output.note(&sanitize_line(&line));
-            let externals = with_models(own_externals(all, &disk.folder)?, models.as_ref());
+            let externals = Externals::new(all, &disk.folder)?.with_models(models.as_ref());
             let (log, printed) = mpsc::channel::<String>();
             let externals = externals.logging(move |line| _ = log.send(line));
             printed.try_iter().for_each(note);
@@ -148,7 +145,7 @@ impl Check {
                     });
                 for notice in notices {
                     match notice.as_warning() {
-                        Some(text) => add_check_warning(check, text.into()),
+                        Some(text) => check.add_warning(text.into()),
                         None => note(notice.to_string()),
                     }
                 }
@@ -156,7 +153,7 @@ impl Check {
         }
         // An environment without `get_reward` leaves no column.
         let [rewards, scorers] =
-            [rewards, scorers].map(|it| it.filter(|it| !outcomes_of(it).is_empty()));
+            [rewards, scorers].map(|it| it.filter(|it| !it.outcomes.is_empty()));
         let DataCheck { stats, lengths, problems, mut preview } = checked;
         let images = images.map(ImageSummary);
         let large = images.and_then(|it| it.warning());
@@ -262,7 +259,7 @@ impl Checker {
             self.preflight.training(order).map_err(|it| self.error_with_names(it.into()))?;
         let output = self.output;
         for notice in checked.notices() {
-            let notice = reworded_notice(notice, |text| self.with_names(text));
+            let notice = notice.reworded(|text| self.with_names(text));
             if self.said.insert(notice.to_string()) {
                 output.notice(&notice);
             }
@@ -290,7 +287,7 @@ pub(crate) fn check_local_run(planned: &ResolvedRecipe, output: &Output) -> Resu
     if planned.recipe.all_scorers().next().is_some() {
         let checked =
             Preflight::default().training(&planned.order(PathBuf::new(), Device::Cpu)?)?;
-        unlogged_warnings(&checked).iter().for_each(|it| output.notice(&Notice::from_line(it)));
+        checked.unlogged_warnings().iter().for_each(|it| output.notice(&Notice::from_line(it)));
     } else if has_images {
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
         for warning in check_run_images(&order, &planned.spec)? {

@@ -2,7 +2,6 @@
 
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::settings::scorer::ScorerRole;
-use fleetune_train::reward_check::outcomes::outcomes_of;
 use fleetune_train::reward_check::{MadeUp, Outcome, RewardCheck};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,7 +14,7 @@ const CHARS_SHOWN: usize = 60;
 
 /// Returns the weighted sum of the rewards that answer `i` got, if it got any.
 fn sum(check: &RewardCheck, i: usize) -> Option<f64> {
-    let weighted = outcomes_of(check).iter().filter_map(|(reward, outcome)| match outcome {
+    let weighted = check.outcomes.iter().filter_map(|(reward, outcome)| match outcome {
         Outcome::Scored { scores, .. } if reward.role == ScorerRole::Reward => {
             Some(reward.weight * scores[i]?)
         }
@@ -26,16 +25,16 @@ fn sum(check: &RewardCheck, i: usize) -> Option<f64> {
 
 /// Returns a line for each answer, with a column for each reward.
 pub(super) fn table(check: &RewardCheck, style: Style) -> String {
-    let names = outcomes_of(check).iter().map(|(it, _)| format!(">{}", sanitize_line(&it.name)));
+    let names = check.outcomes.iter().map(|(it, _)| format!(">{}", sanitize_line(&it.name)));
     let names: Vec<String> = names.collect();
     let names = names.iter().map(String::as_str);
-    let has_sum = outcomes_of(check).iter().any(|(it, _)| it.role == ScorerRole::Reward);
+    let has_sum = check.outcomes.iter().any(|(it, _)| it.role == ScorerRole::Reward);
     let last = has_sum.then_some(">sum").into_iter().chain(["made-up answer"]);
     let columns = [">row"].into_iter().chain(names).chain(last);
     let mut table = Table::new(style, &columns.collect::<Vec<_>>());
     for (i, (row, answer)) in check.answers.iter().enumerate() {
         let mut fields = vec![Field::from(row.to_string())];
-        fields.extend(outcomes_of(check).iter().map(|(_, outcome)| match outcome {
+        fields.extend(check.outcomes.iter().map(|(_, outcome)| match outcome {
             Outcome::NotTried => Field::new("not tried", Colour::Quiet),
             Outcome::Scored { scores, .. } => number(scores[i]),
             Outcome::Failed(_) => Field::new("failed", Colour::Bad),
@@ -45,7 +44,7 @@ pub(super) fn table(check: &RewardCheck, style: Style) -> String {
         table.row_of(fields);
     }
     let warnings = check.warnings().map(|it| format!("\n{}", Notice::warning(sanitize_line(&it))));
-    let all = outcomes_of(check).iter().map(|(it, outcome)| (it.name.as_str(), outcome));
+    let all = check.outcomes.iter().map(|(it, outcome)| (it.name.as_str(), outcome));
     untried(all).unwrap_or_else(|| table.text("")) + &warnings.collect::<String>()
 }
 
@@ -91,7 +90,7 @@ struct AnswerJson<'a> {
 
 impl<'a> RewardCheckJson<'a> {
     pub(super) fn of(check: &'a RewardCheck) -> Self {
-        let rewards = outcomes_of(check).iter().map(|(reward, outcome)| {
+        let rewards = check.outcomes.iter().map(|(reward, outcome)| {
             let (state, error) = match outcome {
                 Outcome::NotTried => ("not_tried", None),
                 Outcome::Scored { .. } => ("scored", None),
@@ -100,7 +99,7 @@ impl<'a> RewardCheckJson<'a> {
             RewardJson { name: &reward.name, weight: reward.weight, state, error }
         });
         let answers = check.answers.iter().enumerate().map(|(i, (row, answer))| {
-            let scores = outcomes_of(check).iter().filter_map(|(reward, outcome)| match outcome {
+            let scores = check.outcomes.iter().filter_map(|(reward, outcome)| match outcome {
                 Outcome::Scored { scores, .. } => Some((reward.name.clone(), scores[i].into())),
                 _ => None,
             });

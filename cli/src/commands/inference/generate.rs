@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_data::chat::episodes::episode_of;
 use fleetune_data::chat::images::{images_of, question_with_images};
-use fleetune_data::encoding::asked::request_notices;
 use fleetune_data::{Conversation, ModelFormat, Question, RowReader};
 use fleetune_images::image::Image;
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
@@ -223,7 +222,7 @@ impl Generate {
                  the name in --column"
             )));
         }
-        request_notices(&reader, &row).map_err(refused)?.iter().for_each(|it| output.notice(it));
+        reader.request_notices(&row).map_err(refused)?.iter().for_each(|it| output.notice(it));
         Ok(question)
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_agent::allocation::Allocation;
-use fleetune_agent::probe::settings::device_of;
 use fleetune_agent::workstation::{meant_gpus, run_in};
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
@@ -245,7 +244,7 @@ impl GpuArgs {
 fn first_visible_gpu(settings: &Settings) -> Result<GpuChoice, Failure> {
     let Some(list) = std::env::var_os(VISIBLE_DEVICES) else { return Ok(GpuChoice::default()) };
     let first = GpuChoice::first_visible(&list.to_string_lossy());
-    if device_of(&settings.gpu) == fleetune_shared::Device::Cpu {
+    if settings.gpu.computing_device() == fleetune_shared::Device::Cpu {
         // No GPU needs to be visible.
         return Ok(first.unwrap_or_default());
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use fleetune_coordinator::{
     BackupError, BackupProgress, BackupReport, BackupSummary, MissingFiles, RecoverOptions,
-    RecoverReport, RestoreOptions, back_up, recover_with, restore, restore_isolated, verify_backup,
+    RecoverReport, RestoreOptions, back_up, recover, restore, restore_isolated, verify_backup,
 };
 use fleetune_shared::{JobId, Notice};
 use schemars::JsonSchema;
@@ -167,7 +167,7 @@ impl Recover {
         let mut options = RecoverOptions::default();
         (options.backup, options.next_job) = (self.backup, self.numbers.next_job.map(JobId));
         let RecoverReport { jobs, next_job, removed, missing, .. } =
-            recover_with(&self.data_dir, &options)
+            recover(&self.data_dir, &options)
                 .map_err(|error| Failure::new("coordinator", error.to_string()))?;
         let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
         let advice = match missing.files.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_proto::members::MemberId;
-use fleetune_proto::v1::ScrubProgress;
+use fleetune_proto::routes::messages::ScrubProgress;
 use fleetune_shared::{ByteSize, JobId, job_ranges};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Command};
+use clap::Args;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::Failure;
-use crate::commands::command_line;
+use crate::commands::program;
 use crate::context::Context;
-use crate::manual::{Page, Section, search};
+use crate::manual::{Page, Program, Section, search};
 use crate::output::{Mode, Output, for_terminal, sanitize_line, to_json};
 
 /// Where the packages put the site, relative to the folder above the program's.
@@ -32,32 +32,32 @@ pub(crate) struct Docs {
 impl Docs {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let output = context.output;
-        let line = command_line();
+        let program = program();
         if self.words.is_empty() {
-            return index(output, &line);
+            return index(output, &program);
         }
         let query = self.words.join(" ");
         let (name, anchor) = query.split_once('#').unwrap_or((&query, ""));
         match Page::named(name) {
             Some(page) if !self.search => {
-                let home = if anchor.is_empty() { None } else { page.home_of(anchor, &line) };
+                let home = if anchor.is_empty() { None } else { page.home_of(anchor, &program) };
                 let page = home.unwrap_or(page);
-                let markdown = page.markdown(&line);
+                let markdown = page.markdown(&program);
                 show(output, page, section(page, &markdown, anchor)?)
             }
-            _ => matches(output, &query, &line),
+            _ => matches(output, &query, &program),
         }
     }
 }
 
 /// Lists the pages, and names the site if a package has installed it.
-fn index(output: Output, line: &Command) -> Result<(), Failure> {
+fn index(output: Output, program: &Program) -> Result<(), Failure> {
     if output.mode != Mode::Table {
         let pages = Page::all().map(|page| (page.topic(), page.title().to_owned()));
         return list(output, &pages.collect::<Vec<_>>());
     }
     let page = Page::all().next().expect("the index");
-    let mut markdown = page.markdown(line);
+    let mut markdown = page.markdown(program);
     markdown += "\nRead a page with `fleetune docs TOPIC`, or search with `fleetune docs WORDS`.\n";
     markdown.extend(site().map(|site| format!("In a browser, open `{}`.\n", site.display())));
     show(output, page, &markdown)
@@ -99,8 +99,8 @@ fn show(output: Output, page: Page, markdown: &str) -> Result<(), Failure> {
     output.result(markdown.trim_end(), &topic, json)
 }
 
-fn matches(output: Output, query: &str, line: &Command) -> Result<(), Failure> {
-    let found: Vec<_> = search(query, line).into_iter().map(|it| (it.topic, it.title)).collect();
+fn matches(output: Output, query: &str, program: &Program) -> Result<(), Failure> {
+    let found: Vec<_> = search(query, program).into_iter().map(|it| (it.topic, it.title)).collect();
     if found.is_empty() {
         let message = format!("the manual has nothing on `{}`", sanitize_line(query));
         let hint = "try other words; `fleetune docs` lists the pages";

@@ -51,7 +51,7 @@ impl Submit {
         if let Some(job) = &self.resume {
             let client = context.client()?;
             let job = resumed.insert(client.job(job.resolve_one(&client).await?).await?);
-            disk.file.keep_defaults_of(&recipe_of(job)?);
+            disk.keep_defaults_of(&recipe_of(job)?);
         }
         let mut planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         if let Some(job) = &resumed {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_card::ModelCard;
-use fleetune_card::card::{set_rows, set_warnings};
 use fleetune_convert::vocabulary::SpareRows;
 use fleetune_estimate::estimate_training;
 use fleetune_estimate::streaming::Streaming;
@@ -92,7 +91,7 @@ impl Train {
         let begun = fleetune_train::resume::begun_run(resume_from.as_deref())?;
         disk.resumes = begun.is_some();
         if let Some(begun) = &begun {
-            disk.file.keep_defaults_of(&begun.recipe);
+            disk.keep_defaults_of(&begun.recipe);
         }
         if begun.as_ref().is_some_and(|it| it.version < Some(REPLACES_SPARE_ROWS)) {
             disk.spare_rows = SpareRows::Kept;
@@ -165,8 +164,8 @@ impl Train {
             let card = inputs.and_then(|inputs| {
                 let mut card =
                     ModelCard::of_training(&recipe, &inputs).with_scores(scores.clone(), &steps);
-                set_rows(&mut card, summary.rows);
-                set_warnings(&mut card, check.warnings.clone());
+                card.set_rows(summary.rows);
+                card.set_warnings(check.warnings.clone());
                 stages.add_to(&mut card, &recipe, &inputs);
                 card_of_folder(&out, card, recipe.method.makes_adapter())
             });

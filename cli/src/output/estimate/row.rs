@@ -1,6 +1,5 @@
 //! One GPU of an estimate, with the job as placement would run it there.
 
-use fleetune_estimate::advice::advised_keys;
 use fleetune_estimate::int8::Int8Use;
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_estimate::{Fit, Headroom};
@@ -128,7 +127,7 @@ impl<'a> Row<'a> {
 
     /// Returns the changes of the recipe `keys` that make the job fit.
     pub(super) fn advice(&self, keys: &RecipeKeys) -> Option<Vec<String>> {
-        Some(self.fit.changes.as_ref()?.iter().map(|change| advised_keys(*change, keys)).collect())
+        Some(self.fit.changes.as_ref()?.iter().map(|change| (*change).advised_keys(keys)).collect())
     }
 
     /// Returns the recipe keys to change, or what is left if none is sufficient.

@@ -149,7 +149,7 @@ pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
 }
 
 /// Returns whether two stages are equal, apart from what the version of their submission adds: sizes,
-/// records among the inputs, and an edition of the defaults that changes no value in effect.
+/// records and names of inputs, and an edition of the defaults that changes no value in effect.
 fn is_same_stage(a: &StageSpec, b: &StageSpec) -> bool {
     if (&a.name, &a.needs) != (&b.name, &b.needs) {
         return false;
@@ -165,7 +165,8 @@ fn is_same_stage(a: &StageSpec, b: &StageSpec) -> bool {
             };
             let JobSpec { work, inputs, estimates, .. } = JobSpec::clone(b);
             is_same_work
-                && JobInputs(&a.inputs).files().eq(JobInputs(&b.inputs).files())
+                && JobInputs(&a.inputs).counts_for(JobInputs(&b.inputs))
+                && JobInputs(&b.inputs).counts_for(JobInputs(&a.inputs))
                 && JobSpec { work, inputs, estimates, ..JobSpec::clone(a) } == **b
         }
         (StageWork::Sweep { spec: a }, StageWork::Sweep { spec: b }) => {

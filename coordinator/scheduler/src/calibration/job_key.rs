@@ -1,8 +1,7 @@
 //! The key under which the fleet compares jobs. It adds images to the closed [`EstimateKey`].
 
-use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::inputs::{InputKind, JobInputs};
-use fleetune_shared::{JobSpec, ModelSpec, Recipe};
+use fleetune_shared::{JobSpec, ModelSpec, Recipe, Work};
 use serde::{Deserialize, Serialize};
 
 use super::estimate_key::{EstimateKey, Log2Bucket};
@@ -31,7 +30,7 @@ impl JobKey {
         let images = match spec.recipe() {
             Some(recipe) if recipe.vision().is_some() => ImageKey::of(recipe),
             _ if !inputs.has(InputKind::ImagePack) => None,
-            None if inputs.has(InputKind::Eval(EvalFile::Scorers)) => {
+            None if spec.evaluation().is_some_and(|it| it.tower.is_some()) => {
                 Some(ImageKey { trains_tower: false, image_tokens: Log2Bucket::of(0) })
             }
             _ => return None,
@@ -55,5 +54,28 @@ impl ImageKey {
         // The tower's layers of an `init_adapter` train unless the recipe freezes them.
         let is_frozen = recipe.keys().freeze_vision_tower.unwrap_or(recipe.init_adapter.is_none());
         Some(Self { trains_tower: !is_frozen, image_tokens: Log2Bucket::of(tokens as u64) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole};
+
+    use super::*;
+
+    #[test]
+    fn an_evaluation_without_scorers_has_a_key_that_tells_its_images() {
+        let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
+            "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
+            "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+        let has_images = |name: &str| {
+            let name = name.to_owned().try_into().unwrap();
+            let file = ArtifactFile { name, blob: BlobHash([0; 32]), bytes: ByteSize(1) };
+            let inputs = vec![Input { role: InputRole::Data, file }];
+            let model = ModelSpec::from_hf_config(config).unwrap();
+            let spec = JobSpec::new("test".into(), Work::Eval(EvalSpec::default()), inputs, model);
+            JobKey::of(&spec).map(|key| key.images.is_some())
+        };
+        assert_eq!(["test.jsonl", "test.0.imagepack"].map(has_images), [Some(false), Some(true)]);
     }
 }

@@ -96,7 +96,7 @@ use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
 use workers::Share;
 
-use crate::calibration::{EstimateCalibration, FittedTimings, ThroughputStats};
+use crate::calibration::{EstimateCalibration, FittedTimings};
 
 /// Replicated state of the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -119,8 +119,6 @@ pub struct State {
     usages: OrdMap<String, Usage>,
     /// Corrections of memory estimates.
     corrections: CloneOnWrite<EstimateCalibration>,
-    /// Average speeds of finished jobs, by their kind.
-    speeds: CloneOnWrite<ThroughputStats>,
     /// Latest timed attempts of each card.
     #[serde(skip_serializing_if = "FittedTimings::is_empty")]
     timings: FittedTimings,
@@ -185,8 +183,7 @@ pub struct State {
     /// Registered models.
     #[serde(skip_serializing_if = "Registry::is_empty")]
     registry: Registry,
-    /// Whether a client has built it from views, without a log. `speeds` is then the summary that it got,
-    /// and no average of whole jobs.
+    /// Whether a client has built it from views, without a log.
     #[serde(skip)]
     is_from_views: bool,
     /// Derived data, rebuilt when a snapshot is read.
@@ -209,8 +206,6 @@ struct Snapshot {
     usages: BTreeMap<String, Usage>,
     #[serde(default)]
     corrections: EstimateCalibration,
-    #[serde(default)]
-    speeds: ThroughputStats,
     #[serde(default)]
     timings: FittedTimings,
     #[serde(default)]
@@ -271,7 +266,6 @@ impl From<Snapshot> for State {
             clock_ms,
             usages,
             corrections,
-            speeds,
             timings,
             access,
             sweeps,
@@ -323,7 +317,6 @@ impl From<Snapshot> for State {
             clock_ms,
             usages: usages.into_iter().collect(),
             corrections: corrections.into(),
-            speeds: speeds.into(),
             timings,
             access: access.into(),
             sweeps: sweeps

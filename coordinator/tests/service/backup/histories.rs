@@ -6,8 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use fleetune_coordinator::{
-    RecoverOptions, RestoreOptions, Settings, back_up, recover_with, restore_isolated,
-    verify_backup,
+    RecoverOptions, RestoreOptions, Settings, back_up, restore_isolated, verify_backup,
 };
 use fleetune_proto::client::AddressBook;
 use fleetune_proto::routes::messages::LastBackup;
@@ -87,7 +86,7 @@ async fn a_survivor_that_was_behind_overwrites_nothing_and_its_users_find_it() {
     let recover = |backup: &TempDir| {
         let mut options = RecoverOptions::default();
         options.backup = Some(backup.path().into());
-        recover_with(survivor.path(), &options)
+        fleetune_coordinator::recover(survivor.path(), &options)
     };
     let why = recover(&newer).unwrap_err().to_string();
     assert!(why.contains(&format!("among them job {lost};")), "{why}");
@@ -159,7 +158,8 @@ async fn removed_members_acknowledge_nothing_and_a_survivor_names_the_files_that
     let (third, second) = (cluster.stop(2).await, cluster.stop(1).await);
     let (survivor, settings) = cluster.stop(0).await;
     fs::remove_dir_all(survivor.path().join("blobs")).unwrap();
-    let report = recover_with(survivor.path(), &RecoverOptions::default()).unwrap();
+    let report =
+        fleetune_coordinator::recover(survivor.path(), &RecoverOptions::default()).unwrap();
     assert_eq!(report.missing.jobs, [job].into());
 
     let rig = Rig::start_in(survivor, settings).await;

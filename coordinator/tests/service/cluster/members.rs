@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use fleetune_coordinator::{Join, Settings, recover};
+use fleetune_coordinator::{Join, RecoverOptions, Settings, recover};
 use fleetune_proto::tls::{Credentials, Proof};
 use fleetune_proto::{Client, ErrorCode, v1};
 use fleetune_shared::view::JobFilter;
@@ -200,7 +200,7 @@ async fn a_member_with_another_history_ends_is_named_and_keeps_its_jobs() {
     let view = cluster.members[0].client().members().await.unwrap();
     let problem = view.members.into_iter().find(|it| it.id == keeper).unwrap().problem.unwrap();
     assert!(problem.contains("contradicts"), "{problem}");
-    assert_eq!(fleetune_coordinator::recover(kept.path()).unwrap().0, 3);
+    assert_eq!(recover(kept.path(), &RecoverOptions::default()).unwrap().jobs, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,12 +309,14 @@ async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     for reply in replies {
         assert_eq!(reply.await.unwrap().unwrap().status(), 503);
     }
-    let error = recover(cluster.members[0].folder.path()).unwrap_err().to_string();
+    let error = recover(cluster.members[0].folder.path(), &RecoverOptions::default())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("stop it first"), "{error}");
 
     let (folder, settings) = cluster.stop(0).await;
-    let (jobs, removed) = recover(folder.path()).unwrap();
-    assert_eq!((jobs, removed.len()), (1, 2));
+    let report = recover(folder.path(), &RecoverOptions::default()).unwrap();
+    assert_eq!((report.jobs, report.removed.len()), (1, 2));
     let survivor = Rig::start_in(folder, settings).await;
     assert!(add_job(&survivor, "after").await > JobId(1001));
     assert!(Rig::start_in(old_folder, old_settings).await.failure().await.contains("was removed"));

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use encoding_rs::{Encoding, ISO_2022_JP, UTF_8};
+use encoding_rs::{Encoding, UTF_8};
+use fleetune_spec::text::encoding_named;
 
 use super::survey::survey;
 use crate::{BasicError, Result};
@@ -11,26 +12,9 @@ use crate::{BasicError, Result};
 pub(super) const ADVICE: &str =
     "save the file as UTF-8, or name its encoding with `dataset_encoding` (`eval --encoding`)";
 
-/// Returns the encoding with a label of the WHATWG Encoding Standard, or with Python's name.
+/// Returns the encoding of this name, or an error that lists usual names.
 pub(super) fn named(name: &str) -> Result<&'static Encoding> {
-    let dashed = name.trim().to_ascii_lowercase().replace('_', "-");
-    let joined = dashed.replace('-', "");
-    let alias = match joined.as_str() {
-        "utf8sig" => "utf-8",
-        "utf16le" => "utf-16le",
-        "utf16be" => "utf-16be",
-        "cp874" => "windows-874",
-        "cp932" => "shift_jis",
-        "cp936" => "gbk",
-        "cp949" => "euc-kr",
-        "cp950" => "big5",
-        "macroman" => "macintosh",
-        other => other,
-    };
-    let find = |label: &str| Encoding::for_label_no_replacement(label.as_bytes());
-    // Every text in ISO-2022-JP is valid UTF-8 too.
-    let found = [name, &dashed, alias].into_iter().find_map(find).filter(|it| *it != ISO_2022_JP);
-    found.ok_or_else(|| {
+    encoding_named(name).ok_or_else(|| {
         BasicError::input(format!(
             "the encoding `{:.40}` is not supported; `dataset_encoding` and `--encoding` take names \
              such as utf-8, windows-1250, windows-1251, macintosh, shift_jis, gbk, big5 or euc-kr",

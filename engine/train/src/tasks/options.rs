@@ -4,7 +4,6 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::{with_image_options, with_verbatim_template};
 use fleetune_data::rows::options::FileOptions;
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -12,7 +11,6 @@ use fleetune_shared::Recipe;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::defaults::{Edition, EvalDefaults};
 use fleetune_shared::recipe::sample_by::SampleBy;
-use fleetune_shared::recipe::settings::rewards_in_effect;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
 use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::recipe::validate::scorers::ScorerList;
@@ -234,11 +232,6 @@ impl EvalOptions {
         EvalDefaults::of(self.edition)
     }
 
-    /// Returns the rewards of any kind by which the answers are scored.
-    pub(super) fn rewards_in_effect(&self) -> Vec<Scorer> {
-        self.recipe.as_ref().map(rewards_in_effect).unwrap_or_default()
-    }
-
     /// Returns the options with which a training reads its tasks.
     pub(super) fn of_training(recipe: &Recipe, limit: Option<usize>) -> Self {
         let keys = recipe.keys();
@@ -288,10 +281,10 @@ impl EvalOptions {
             let mut settings = recipe.data.clone();
             settings.chat_template_path = None;
             if let Some(path) = &self.template {
-                own = with_verbatim_template(own, path)?;
+                own = own.with_verbatim_template(path)?;
             }
             own = own.with_recipe(&settings)?.with(prompting_of_recipe(recipe));
-            own = with_image_options(own, &recipe.image_options())?;
+            own = own.with_image_options(&recipe.image_options())?;
         }
         Ok(own.with(self.prompting.clone()))
     }

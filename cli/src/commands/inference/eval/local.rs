@@ -8,7 +8,6 @@ use fleetune_compute::memory;
 use fleetune_data::ModelFormat;
 use fleetune_data::sources::images::prompting_over;
 use fleetune_rewards::Externals;
-use fleetune_rewards::externals::{own_externals, with_models, with_shown_log};
 use fleetune_shared::job::quantization_name;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::recipe::settings::tools::HasTools;
@@ -123,11 +122,12 @@ impl Eval {
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {
-            own_externals(scorers, &recipe_folder).map(|externals| {
-                let externals = with_models(externals, models.as_ref())
+            Externals::new(scorers, &recipe_folder).map(|externals| {
+                let externals = externals
+                    .with_models(models.as_ref())
                     .logging(move |line| output.note(&sanitize_line(&line)));
                 // A script reads only the error.
-                if output.mode == Mode::Table { with_shown_log(externals) } else { externals }
+                if output.mode == Mode::Table { externals.with_shown_log() } else { externals }
             })
         };
         let (rewards, scorers) = (options.reward_scorers(), options.eval_scorers());

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 
-use fleetune_analysis::answers::spoiled_rows;
 use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::{Score, Summary};
 use fleetune_analysis::selection::RowOrder;
@@ -264,7 +263,7 @@ impl Evaluated {
             let cell = |name| result.get(name).map_or_else(|| "–".into(), |it| format!("{it:.4}"));
             let cells = names.iter().map(|name| cell(name).into());
             let mut name = sanitize_line(self.name_of(result));
-            name.extend(spoiled_rows(&result.answers).mark().map(|mark| format!(" ({mark})")));
+            name.extend(result.answers.spoiled_rows().mark().map(|mark| format!(" ({mark})")));
             table.row_of(std::iter::once(name.into()).chain(cells).collect());
         }
         let mut rows = Vec::from_iter(self.results.iter().map(|result| result.rows.to_string()));

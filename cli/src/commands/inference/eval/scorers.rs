@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_card::ModelCard;
-use fleetune_card::card::ranking_on;
 use fleetune_card::job::has_scorers;
 use fleetune_card::stages::scored_stage;
 use fleetune_proto::Client;
@@ -97,7 +96,7 @@ impl Scoring {
     }
 
     fn of_card(card: &ModelCard) -> Result<Self, Failure> {
-        let ranking = ranking_on(card)?;
+        let ranking = card.ranking()?;
         let training = ScoredTraining::own(Some(MainScore::of_training(&ranking.metric)));
         let Some(Value::Array(entries)) = card.recipe().get("scorers") else {
             return Ok(Self { training, ..Self::default() });

@@ -173,7 +173,7 @@ impl Eval {
             // The command would wait for the place of another user's job in the queue.
             earlier.retain(|it| it.phase.is_final() || it.user == owner);
             let storage = TrainedBase::of_job(client, job).await?.storage;
-            wanted.push(Wanted { spec, storage, earlier });
+            wanted.push(Wanted::new(client, spec, storage, earlier).await?);
         }
         let equal = equal_evaluations(&wanted);
         let reused = BTreeSet::from_iter(equal.iter().flatten());

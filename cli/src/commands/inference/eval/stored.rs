@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use fleetune_analysis::Answers;
 use fleetune_analysis::score::{Score, Summary};
-use fleetune_card::card::ranking_on;
 use fleetune_proto::Client;
 use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::main_score::MainScore;
@@ -155,7 +154,9 @@ impl Source {
         let own = own.ok_or_else(missing)??;
         let needs_card = own.has_scorers() || own.answers.analysis().labels.is_some();
         let card = if needs_card { read_card(Path::new(name)) } else { Ok(None) };
-        let ranking = match card.and_then(|it| Ok(it.as_ref().map(ranking_on).transpose()?)) {
+        let ranking = match card
+            .and_then(|it| Ok(it.as_ref().map(fleetune_card::ModelCard::ranking).transpose()?))
+        {
             // The answers are readable without their card.
             Err(Failure::Error(why)) => {
                 let unknown = format!("the main score of {name} and its direction are unknown");

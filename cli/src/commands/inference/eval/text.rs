@@ -5,8 +5,7 @@
 
 use std::path::Path;
 
-use fleetune_data::encoding::asked::{TaskRow, read_task};
-use fleetune_data::encoding::example::text_of_example;
+use fleetune_data::encoding::asked::TaskRow;
 use fleetune_data::rows::running_text::PlainText;
 use fleetune_data::{Next, RowReader};
 use fleetune_shared::Notice;
@@ -100,9 +99,9 @@ impl EvalRequest {
 
 /// Returns the length of a row that is plain text. The evaluation itself reports an invalid row.
 fn text_bytes(reader: &RowReader, row: &Map<String, Value>) -> Option<usize> {
-    match read_task(reader, row).ok()? {
+    match reader.read_task(row).ok()? {
         TaskRow::Text(cell, _) => cell.as_str().map(str::len),
-        TaskRow::Asked(asked, _) => text_of_example(asked.example.as_ref()?).map(str::len),
+        TaskRow::Asked(asked, _) => asked.example.as_ref()?.plain_text().map(str::len),
         TaskRow::Unasked => None,
     }
 }

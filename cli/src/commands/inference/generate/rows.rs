@@ -9,7 +9,6 @@ use fleetune_shared::recipe::idle_gpus::refuse_first_part;
 use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
 use fleetune_train::preflight::Preflight;
-use fleetune_train::preflight::training::unlogged_warnings;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -169,7 +168,7 @@ impl Generate {
         let mut disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
         let begun = fleetune_train::resume::begun_run(Some(&file.work))?.map(|it| it.recipe);
         if let Some(begun) = &begun {
-            disk.file.keep_defaults_of(begun);
+            disk.keep_defaults_of(begun);
         }
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
@@ -178,7 +177,7 @@ impl Generate {
             None => run.for_device(device)?,
         };
         let checked = Preflight::default().training(&run.order(file.work.clone(), Device::Cpu)?)?;
-        unlogged_warnings(&checked).iter().for_each(|it| output.note(&sanitize_line(it)));
+        checked.unlogged_warnings().iter().for_each(|it| output.note(&sanitize_line(it)));
         drop(checked);
         if device == Device::Cpu {
             FleetForm::FLAG.note_cpu(size_of_model(&run.model.path)?, output);

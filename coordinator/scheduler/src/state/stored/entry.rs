@@ -48,6 +48,7 @@ struct ReleasedEntry {
     #[serde(default)]
     refusals: Vec<(usize, Explanation)>,
     placement: Option<Placement>,
+    #[serde(default, deserialize_with = "super::speed::without_speed")]
     consequences: Option<Consequences>,
     #[serde(default)]
     keeps_checkpoints: bool,

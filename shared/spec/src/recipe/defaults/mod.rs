@@ -16,12 +16,13 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use encoding_rs::{Encoding, WINDOWS_1252};
+use encoding_rs::WINDOWS_1252;
 
 pub use self::edition::Edition;
 pub use self::evaluation::EvalDefaults;
 use super::keys::{Key, Topic};
 use super::{Recipe, RecipeError, RecipeKeys};
+use crate::text::encoding_named;
 
 impl RecipeKeys {
     /// Returns the default of this recipe, as [`Edition::default_since`].
@@ -41,8 +42,7 @@ impl RecipeKeys {
     pub(super) fn spells_guess(&self, other: &Self, key: &Key) -> bool {
         let guesses = |it: &Self| it.guesses_encoding() && it.dataset_encoding.is_none();
         let is_western = |it: &Self| {
-            let name = it.dataset_encoding.as_ref();
-            name.and_then(|name| Encoding::for_label(name.as_bytes())) == Some(WINDOWS_1252)
+            it.dataset_encoding.as_deref().and_then(encoding_named) == Some(WINDOWS_1252)
         };
         key.name() == "dataset_encoding"
             && ((guesses(self) && is_western(other)) || (guesses(other) && is_western(self)))

@@ -40,6 +40,8 @@ fn only_windows_1252_counts_as_the_guess_of_the_first_edition() {
     for (edition, name, is_same) in [
         (FIRST, "windows-1252", true),
         (FIRST, "cp1252", true),
+        (FIRST, "latin-1", true),
+        (FIRST, "windows_1252", true),
         (FIRST, "windows-1250", false),
         (NEWEST, "windows-1252", false),
     ] {
