@@ -144,16 +144,21 @@ impl Manifest {
 impl Index {
     /// Reads and verifies the index with this hash. Refuses that of a newer version.
     pub(super) fn read(folder: &Path, hash: BlobHash) -> Result<Self, BackupError> {
+        /// The only key that the index of every version has.
+        #[derive(Deserialize)]
+        struct Version {
+            level: u32,
+        }
         let path = blobs_in(folder).path(hash);
         let bytes = found(fs::read(&path)).map_err(BackupError::io("read", &path))?;
         let bytes = bytes.filter(|bytes| blake3::hash(bytes) == hash.0);
-        let index = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let index: Self = index.ok_or_else(|| damaged("index", &path))?;
-        if index.protocol > PROTOCOL {
-            let what = format!("protocol {}, expected at most {PROTOCOL}", index.protocol);
-            return Err(too_new(folder, &what));
+        let bytes = bytes.ok_or_else(|| damaged("index", &path))?;
+        let unreadable = |_: serde_json::Error| damaged("index", &path);
+        let Version { level } = serde_json::from_slice(&bytes).map_err(unreadable)?;
+        if level > PROTOCOL {
+            return Err(too_new(folder, &format!("protocol {level}, expected at most {PROTOCOL}")));
         }
-        Ok(index)
+        serde_json::from_slice(&bytes).map_err(unreadable)
     }
 
     /// Reads and verifies the state.

@@ -278,12 +278,8 @@ impl KeyValue for Shared {
         self.database.write(batch)
     }
 
-    fn damaged(&self, what: String) -> StorageError {
-        self.database.damaged(what)
-    }
-
-    fn other_format(&self, found: u32, expected: u32) -> StorageError {
-        self.database.other_format(found, expected)
+    fn folder(&self) -> &Path {
+        self.database.folder()
     }
 }
 

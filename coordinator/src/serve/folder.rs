@@ -14,7 +14,7 @@ use crate::coordinator::Coordinator;
 use crate::fleet_state::{FleetState, own_profile};
 use crate::local_admin::OTHER_AUTHORITY;
 use crate::raft::Members;
-use crate::raft::storage::{DATABASE, Database, Identity, Log, create_log};
+use crate::raft::storage::{DATABASE, Database, Identity, Log, check_format, create_log};
 use crate::recovery::Mark;
 use crate::{Settings, stored};
 
@@ -44,7 +44,7 @@ impl Drop for FolderLock {
     }
 }
 
-/// Locks the folder for one coordinator.
+/// Locks the folder for one coordinator. Refuses a backup, and the folder of a newer version, before any change.
 pub(crate) fn lock(folder: &Path) -> Result<FolderLock, Fault> {
     // A coordinator would take the backup's blobs for its own, and move them aside.
     if is_backup(folder).map_err(Fault::io("read", folder))? {
@@ -52,6 +52,8 @@ pub(crate) fn lock(folder: &Path) -> Result<FolderLock, Fault> {
             "this is a backup; create a data folder from it with `fleetune coordinator restore`";
         return Err(Fault::folder(folder, why));
     }
+    check_format(&folder.join(DATABASE))?;
+    check_format(&folder.join(stored::MIGRATED))?;
     let names = Vec::from_iter(ENTRIES.split(' ').chain([DATABASE, RESTORING, ISOLATED]));
     create_data_folder(folder, &names).map_err(Fault::io("create", folder))?;
     let path = folder.join("lock");

@@ -22,8 +22,9 @@ use crate::raft::storage::{
 };
 use crate::raft::{Machine as _, MachineError, Members};
 
-const INCOMPLETE: &str = "raft.migrating";
-const COMPLETE: &str = "raft.migrated";
+const MIGRATING: &str = "raft.migrating";
+/// Complete database that has yet to take the place of the old one.
+pub(crate) const MIGRATED: &str = "raft.migrated";
 
 #[derive(Debug, Error)]
 pub(crate) enum MigrationError {
@@ -40,10 +41,10 @@ pub(crate) enum MigrationError {
 /// Completes a migration that was interrupted after its point of no return, and removes what an
 /// earlier interruption left.
 pub(crate) fn finish_migration(folder: &Path) -> Result<(), MigrationError> {
-    if exists(&folder.join(COMPLETE))? && !exists(&folder.join(DATABASE))? {
-        return rename(folder, COMPLETE, DATABASE);
+    if exists(&folder.join(MIGRATED))? && !exists(&folder.join(DATABASE))? {
+        return rename(folder, MIGRATED, DATABASE);
     }
-    for path in [INCOMPLETE, COMPLETE].map(|name| folder.join(name)) {
+    for path in [MIGRATING, MIGRATED].map(|name| folder.join(name)) {
         if exists(&path)? {
             fs::remove_dir_all(&path).map_err(|source| MigrationError::Io { path, source })?;
         }
@@ -97,16 +98,16 @@ pub(crate) fn replace_database(
     suffix: &str,
 ) -> Result<(Log<Database>, PathBuf), MigrationError> {
     let (new, next) =
-        (Database::open(&folder.join(INCOMPLETE))?, (log.last() + 1, log.current_term() + 1));
+        (Database::open(&folder.join(MIGRATING))?, (log.last() + 1, log.current_term() + 1));
     drop(create_log(new, cluster, next, state)?);
     drop(log);
     let mut copy = format!("{DATABASE}.{suffix}");
     while exists(&folder.join(&copy))? {
         copy += "+";
     }
-    rename(folder, INCOMPLETE, COMPLETE)?;
+    rename(folder, MIGRATING, MIGRATED)?;
     rename(folder, DATABASE, &copy)?;
-    rename(folder, COMPLETE, DATABASE)?;
+    rename(folder, MIGRATED, DATABASE)?;
     let reopened = Log::open(Database::open(&folder.join(DATABASE))?)?;
     let log = reopened.map_err(|empty| empty.damaged("it is empty after the migration".into()))?;
     Ok((log, folder.join(copy)))

@@ -4,4 +4,4 @@ mod checkpoint;
 mod migration;
 
 pub(crate) use checkpoint::CheckpointState;
-pub(crate) use migration::{MigrationError, finish_migration, migrate, replace_database};
+pub(crate) use migration::{MIGRATED, MigrationError, finish_migration, migrate, replace_database};

@@ -1,4 +1,6 @@
-//! Clients, agents and coordinators of another protocol number.
+//! Clients, agents, coordinators and data folders of another protocol number.
+
+use std::fs::{self, File};
 
 use axum::body::Body;
 use fleetune_proto::convert::json::to_json;
@@ -16,7 +18,7 @@ use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
 use crate::agent::{FakeAgent, checkpoint, finished, started};
-use crate::rig::{GIB, Rig, spec, submit};
+use crate::rig::{GIB, Rig, hashes_below, spec, submit};
 
 const OWN: &str = env!("CARGO_PKG_VERSION");
 
@@ -119,4 +121,34 @@ async fn an_old_agent_saves_and_finishes_its_job_and_gets_no_other() {
     assert!(why.contains(&upgrade) && listed.ends_with(&upgrade), "{why}\n{listed}");
     assert_eq!(FakeAgent::join(&rig, "desk", GIB).await.started().await.job, waiting.0);
     rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_data_folder_of_a_newer_number_is_refused_and_keeps_every_byte() {
+    let rig = Rig::start().await;
+    queued_job(&rig, "kept").await;
+    let (folder, settings) = rig.stop().await;
+    let (data, database) = (folder.path(), folder.path().join("raft"));
+    // sled's threads hold this lock until their last write.
+    File::options().write(true).open(database.join("sled/db")).unwrap().lock().unwrap();
+    assert_eq!(fs::read_to_string(database.join("format")).unwrap(), format!("{PROTOCOL}\n"));
+    fs::write(database.join("format"), format!("{}\n", PROTOCOL + 1)).unwrap();
+    // A start would empty the lock, create the reserve, and delete a migration that has only begun.
+    fs::write(data.join("lock"), "of the newer version").unwrap();
+    fs::remove_file(database.join("reserve")).unwrap();
+    fs::create_dir(data.join("raft.migrating")).unwrap();
+
+    let assert_refused_untouched = async |recovery: &str| {
+        let before = hashes_below(data);
+        let started = fleetune_coordinator::serve(settings.clone(), drop, async {}).await;
+        let error = started.unwrap_err().to_string();
+        assert!(error.contains("a newer version of Fleetune wrote it"), "{error}");
+        let error = fleetune_coordinator::recover(data).unwrap_err().to_string();
+        assert!(error.contains(recovery), "{error}");
+        assert_eq!(hashes_below(data), before);
+    };
+    assert_refused_untouched("a newer version of Fleetune wrote it").await;
+    // The newer version was killed between the last two renames of a migration.
+    fs::rename(&database, data.join("raft.migrated")).unwrap();
+    assert_refused_untouched("there is no state of a fleet").await;
 }

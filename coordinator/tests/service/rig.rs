@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_coordinator::rules::CoordinatorRules;
@@ -156,6 +156,20 @@ impl Rig {
     pub(crate) fn settings(&self) -> Settings {
         self.settings.clone()
     }
+}
+
+/// Returns all below a folder, with the hash of each file.
+pub(crate) fn hashes_below(folder: &Path) -> BTreeMap<PathBuf, Option<blake3::Hash>> {
+    let mut hashes = BTreeMap::new();
+    for entry in folder.read_dir().unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            hashes.extend(hashes_below(&path));
+        }
+        let hash = path.is_file().then(|| blake3::hash(&std::fs::read(&path).unwrap()));
+        hashes.insert(path, hash);
+    }
+    hashes
 }
 
 pub(crate) async fn upload(client: &Client, folder: &Path, name: &str, text: &str) -> ArtifactFile {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_shared::ByteSize;
@@ -86,11 +86,7 @@ impl KeyValue for Disk {
         }
     }
 
-    fn damaged(&self, what: String) -> StorageError {
-        StorageError::Damaged { path: PathBuf::new(), what }
-    }
-
-    fn other_format(&self, found: u32, expected: u32) -> StorageError {
-        StorageError::OtherFormat { path: PathBuf::new(), found, expected }
+    fn folder(&self) -> &Path {
+        Path::new("")
     }
 }

@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use fleetune_shared::protocol::PROTOCOL;
+
+use super::format::{check_format, write_format};
 use super::watermark::{Mark, Watermark};
 use super::{Disk, KeyValue, Pair, StorageError, VALUE_BYTES_MAX, Write};
 
@@ -47,15 +50,19 @@ struct Open {
 }
 
 impl Database {
-    /// Opens or creates the database in `folder`.
+    /// Opens or creates the database in `folder`. Refuses that of a newer version before any change.
     pub(crate) fn open(folder: &Path) -> Result<Self, StorageError> {
         let io = |action, path: &Path| {
             let path = path.to_owned();
             move |source| StorageError::Io { action, path, source }
         };
+        let format = check_format(folder)?;
         fs::create_dir_all(folder).map_err(io("create", folder))?;
         let disk = Disk::under(folder);
         disk.make_space(0)?;
+        if format != Some(PROTOCOL) {
+            write_format(folder)?;
+        }
         let damaged = |what| StorageError::Damaged { path: folder.to_owned(), what };
 
         let mark_path = folder.join("watermark");
@@ -90,10 +97,6 @@ impl Database {
         }
         let open = Some(Open { sled, file });
         Ok(Self { open, disk, folder: folder.to_owned(), watermark, sequence })
-    }
-
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
     }
 
     /// Opens the database again after the disk was full.
@@ -229,12 +232,8 @@ impl KeyValue for Database {
         }
     }
 
-    fn damaged(&self, what: String) -> StorageError {
-        StorageError::Damaged { path: self.folder.clone(), what }
-    }
-
-    fn other_format(&self, found: u32, expected: u32) -> StorageError {
-        StorageError::OtherFormat { path: self.folder.clone(), found, expected }
+    fn folder(&self) -> &Path {
+        &self.folder
     }
 }
 

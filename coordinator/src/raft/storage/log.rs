@@ -16,6 +16,7 @@ use raft::{GetEntriesContext, RaftState, Storage};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::format::require_known;
 use super::{KeyValue, StorageError, Write, record};
 use crate::raft::lineage::Lineage;
 use crate::raft::members::Members;
@@ -110,9 +111,7 @@ impl<S: KeyValue> Log<S> {
             return Ok(Err(store));
         }
         let StoredIdentity { identity, format } = json(&store, IDENTITY)?;
-        if format > PROTOCOL {
-            return Err(store.other_format(format, PROTOCOL));
-        }
+        require_known(store.folder(), format)?;
         let hard_state: HardState = message(&store, HARD_STATE)?;
         let start: Start = if format >= FORMAT_MIN {
             json(&store, START)?
@@ -470,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn data_of_a_newer_format_is_refused_untouched() {
+    fn data_of_a_newer_format_is_refused_whatever_the_file_beside_it_says() {
         let folder = tempfile::tempdir().unwrap();
         create(folder.path(), PROTOCOL + 1);
         let pairs = || Database::open(folder.path()).unwrap().scan(b"").unwrap();

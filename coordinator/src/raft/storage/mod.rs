@@ -9,9 +9,11 @@
 //!    └ database  sled with workarounds: watermark, reserve file, fdatasync
 //!
 //!   snapshots  the states that the log begins with, as files
+//!   format     the protocol number, in a file that is read before all others
 //! ```
 
 mod database;
+mod format;
 mod log;
 mod record;
 mod reserve;
@@ -19,14 +21,16 @@ mod snapshots;
 mod watermark;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleetune_shared::ByteSize;
+use fleetune_shared::protocol::PROTOCOL;
 use thiserror::Error;
 
 use super::machine::Machine;
 use super::members::Members;
 pub(crate) use database::Database;
+pub(crate) use format::check_format;
 pub(crate) use log::{Identity, Log, StoredSnapshot};
 pub(crate) use reserve::{Disk, DiskSpace};
 pub(crate) use snapshots::{SnapshotFile, SnapshotFolder};
@@ -71,18 +75,12 @@ pub(crate) enum StorageError {
     },
     /// A newer version of Fleetune wrote the data.
     #[error(
-        "the database at {path} has format {found}, expected at most {expected}: a newer version of \
+        "the database at {path} has format {format}, expected at most {}: a newer version of \
          Fleetune wrote it. Nothing was changed. Start that version, or restore a backup from \
-         before its upgrade"
+         before its upgrade",
+        PROTOCOL
     )]
-    OtherFormat {
-        /// Folder of the database.
-        path: PathBuf,
-        /// Format of the data.
-        found: u32,
-        /// Format that this version writes.
-        expected: u32,
-    },
+    NewerFormat { path: PathBuf, format: u32 },
     /// The disk is too full for the batch. No data is lost, and the same batch can be written
     /// later.
     #[error("the disk under {path} is full, only {bytes_free} are left: free some space")]
@@ -123,11 +121,13 @@ pub(crate) trait KeyValue: Send + 'static {
     /// writes.
     fn write(&mut self, batch: &[Write]) -> Result<(), StorageError>;
 
-    /// Returns an error for invalid stored data.
-    fn damaged(&self, what: String) -> StorageError;
+    /// Returns the folder that errors name.
+    fn folder(&self) -> &Path;
 
-    /// Returns an error for data of another format.
-    fn other_format(&self, found: u32, expected: u32) -> StorageError;
+    /// Returns an error for invalid stored data.
+    fn damaged(&self, what: String) -> StorageError {
+        StorageError::Damaged { path: self.folder().to_owned(), what }
+    }
 }
 
 /// Maximum size of a value. sled stores longer ones in files that it never syncs.

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::agent::{FakeAgent, checkpoint, offer, started};
 use crate::cluster::Cluster;
-use crate::rig::{GIB, Rig, artifact};
+use crate::rig::{GIB, Rig, artifact, hashes_below};
 
 const AGENT_KEY: &str = "00000000-0000-4000-8000-000000000001";
 
@@ -169,6 +169,7 @@ async fn a_backup_of_a_newer_number_is_neither_restored_nor_replaced() {
     let hash = serde_json::from_value(manifest["index"].clone()).unwrap();
     let mut index = json_in(&blob_path(backup.path(), hash));
     index["level"] = json!(PROTOCOL + 1);
+    index["files"] = json!("a form that this version cannot read");
     let hash = BlobHash(*blake3::hash(index.to_string().as_bytes()).as_bytes());
     let index_path = blob_path(backup.path(), hash);
     fs::create_dir_all(index_path.parent().unwrap()).unwrap();
@@ -176,11 +177,12 @@ async fn a_backup_of_a_newer_number_is_neither_restored_nor_replaced() {
     manifest["index"] = json!(hash);
     fs::write(&manifest_path, manifest.to_string()).unwrap();
 
+    let before = hashes_below(backup.path());
     let restored = try_restore(backup.path(), target.path()).unwrap_err();
     let replaced = back_up(&rig.client(), backup.path(), false, |_| {}).await.unwrap_err();
     for error in [restored, replaced] {
         assert!(error.to_string().contains("a newer version of Fleetune"), "{error}");
     }
-    assert_eq!((json_in(&manifest_path), json_in(&index_path)), (manifest, index));
+    assert_eq!(hashes_below(backup.path()), before);
     assert!(names_in(target.path()).is_empty());
 }
