@@ -1,11 +1,11 @@
 //! Certificate authority of a fleet, and the keys of agents.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use fleetune_blobs::AtomicFile;
 use fleetune_shared::AgentName;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -101,11 +101,13 @@ impl Authority {
     /// # Errors
     /// A file cannot be written.
     pub fn install(folder: &Path, certificate: &str, key: &str) -> Result<(), TlsError> {
-        // The key is written last: without it, both files are created again.
+        // The key appears last, and whole: without it, both files are created again.
         [(CERTIFICATE_FILE, certificate), (KEY_FILE, key)].into_iter().try_for_each(
             |(name, pem)| {
                 let path = folder.join(name);
-                write_private(&path, pem).map_err(|source| TlsError::Io { path, source })
+                let written = AtomicFile::new(&path).private().synced().write(pem);
+                let synced = written.and_then(|()| File::open(folder)?.sync_all());
+                synced.map_err(|source| TlsError::Io { path, source })
             },
         )
     }
@@ -231,13 +233,6 @@ pub(super) fn server(identity: Identity, authority: &str) -> ServerTlsConfig {
         .timeout(HANDSHAKE)
 }
 
-fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let mut file = options.create(true).truncate(true).write(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
-}
-
 /// Public key of an agent: the uncompressed point of a P-256 key.
 struct AgentPublicKey<'a>(&'a [u8]);
 
@@ -323,6 +318,19 @@ mod tests {
         assert_eq!(first.fingerprint(), again.fingerprint());
         let mode = fs::metadata(folder.path().join("authority.key")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn an_interrupted_creation_leaves_no_key_and_is_repeated() {
+        let folder = tempfile::tempdir().unwrap();
+        let key = folder.path().join(KEY_FILE);
+        let unfinished = AtomicFile::leftover_of(&key);
+        // A folder in this place makes the write of the key fail.
+        fs::create_dir(&unfinished).unwrap();
+        assert!(Authority::open(folder.path()).is_err() && !key.exists());
+        fs::remove_dir(&unfinished).unwrap();
+        fs::write(&unfinished, "-----BEGIN").unwrap();
+        assert!(Authority::open(folder.path()).unwrap().is_new() && !unfinished.exists());
     }
 
     #[test]
