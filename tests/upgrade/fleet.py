@@ -49,13 +49,13 @@ class Fleet:
         command, env = [program, "--output", "json", *line.split()], self.environment("user", at)
         return subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
 
-    def text(self, program: str, line: str, at: Sequence[str] = ()) -> str:
-        done = self.attempt(program, line, at)
+    def text(self, program: str, line: str) -> str:
+        done = self.attempt(program, line)
         assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    def run(self, program: str, line: str, at: Sequence[str] = ()) -> Any:
-        return json.loads(self.text(program, line, at))
+    def run(self, program: str, line: str) -> Any:
+        return json.loads(self.text(program, line))
 
     def spawn(self, program: str, name: str, line: str, **variables: str) -> subprocess.Popen[bytes]:
         assert name not in self.processes or self.processes[name].poll() is not None, f"{name} still runs"

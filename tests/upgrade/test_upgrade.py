@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import unittest
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,17 @@ def wait_for_three_voters(fleet: Fleet, program: str) -> None:
         return roles == ["follower", "follower", "leader"] and view["blobs_under_replicated"] == 0
 
     wait_for("three voters with all files", are_ready)
+
+
+def run_at_majority(fleet: Fleet, program: str, line: str, majority: Sequence[str]) -> None:
+    """Repeats a command while a leader of the other version, which has just lost its majority, refuses it."""
+
+    def succeeds() -> bool:
+        done = fleet.attempt(program, line, majority)
+        assert done.returncode == 0 or "; upgrade " in done.stdout, done.stdout + done.stderr
+        return done.returncode == 0
+
+    wait_for(line, succeeds)
 
 
 def assert_refused_by_the_release(fleet: Fleet, coordinator: str) -> None:
@@ -131,7 +143,7 @@ class DuringASweep(unittest.TestCase):
             for name, (program, majority) in zip(COORDINATORS, majorities, strict=True):
                 fleet.stop(name)
                 fleet.start_coordinators(NEW, name)
-                fleet.run(program, f"job tag {self.ended} {name}", at=majority)
+                run_at_majority(fleet, program, f"job tag {self.ended} {name}", majority)
                 self.before[self.ended]["tags"].append(name)
                 if name == "second":
                     fleet.thaw("rack")
