@@ -1,10 +1,10 @@
 //! Description of its sender's log in each message, and the rule that finds a fork between two.
 
-use raft::prelude::{Message, MessageType};
+use raft::prelude::Message;
 
 use super::lineage::{Lineage, Run};
 
-/// Field of a raft message with the claim. Raft and version 0.3.0 ignore it.
+/// Field of a raft message with the claim. Raft ignores it.
 const FIELD: u32 = 1000;
 
 /// State of a member at one moment. A late message is therefore as good as a new one.
@@ -24,22 +24,12 @@ impl Claim {
         }
     }
 
-    /// Reads the claim of a message. For one of version 0.3.0, returns what raft's own fields show.
-    pub(super) fn of(message: &Message) -> Self {
-        let numbers = message.unknown_fields.get(FIELD).map_or(&[][..], |it| &it.varint);
-        if let [[term, commit, last], ref runs @ ..] = *numbers.as_chunks().0 {
-            let runs = runs.iter().map(|&[first, term, tag]| Run { first, term, tag }).collect();
-            return Self { term, commit, lineage: Lineage { runs, last } };
-        }
-        let snapshot = message.get_snapshot().get_metadata();
-        let (commit, mut lineage) = match message.msg_type {
-            MessageType::MsgAppend => {
-                (message.commit, Lineage::at(message.index, message.log_term))
-            }
-            _ => (snapshot.index, Lineage::at(snapshot.index, snapshot.term)),
-        };
-        lineage.append(message.entries.iter());
-        Self { term: message.term, commit, lineage }
+    /// Reads the claim of a message; `None` if it has none.
+    pub(super) fn of(message: &Message) -> Option<Self> {
+        let numbers = &message.unknown_fields.get(FIELD)?.varint;
+        let (&[term, commit, last], runs) = numbers.as_chunks::<3>().0.split_first()?;
+        let runs = runs.iter().map(|&[first, term, tag]| Run { first, term, tag }).collect();
+        Some(Self { term, commit, lineage: Lineage { runs, last } })
     }
 
     /// Returns the first differing entry, if the logs differ in a way that raft rules out.
@@ -84,8 +74,9 @@ mod tests {
     #[test]
     fn a_claim_travels_in_an_encoded_message() {
         let (claim, mut message) = (claim(3, 7, (2, u64::MAX)), Message::default());
+        assert_eq!(Claim::of(&message), None);
         claim.attach(&mut message);
         let decoded = Message::parse_from_bytes(&message.write_to_bytes().unwrap()).unwrap();
-        assert_eq!(Claim::of(&decoded), claim);
+        assert_eq!(Claim::of(&decoded), Some(claim));
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct Run {
     /// Index of the first entry that is known.
     pub(super) first: u64,
     pub(super) term: u64,
-    /// 0 if it is unknown, as for a leader of version 0.3.0.
+    /// 0 if it is unknown.
     pub(super) tag: u64,
 }
 

@@ -26,7 +26,7 @@ pub(in crate::raft) struct Forks {
     pub(super) members: BTreeSet<u64>,
     /// Remaining ticks of a member that ends, and its error. Raft takes no input meanwhile.
     pub(super) ending: Option<(u32, NodeError)>,
-    /// Lets the simulation run a member of version 0.3.0.
+    /// Lets the simulation show what is lost without the guard.
     #[cfg(test)]
     pub(in crate::raft) are_ignored: bool,
 }
@@ -62,7 +62,8 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         if self.forks.ending.is_some() {
             return false;
         }
-        let (from, theirs) = (message.from, Claim::of(message));
+        let Some(theirs) = Claim::of(message) else { return false };
+        let from = message.from;
         let own = self.claim(theirs.lineage.runs.first().map_or(u64::MAX, |run| run.first));
         if let Some(index) = own.fork_with(&theirs) {
             if self.forks.members.insert(from) {
@@ -89,7 +90,7 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
                         .first_difference(&theirs.lineage)
                         .is_none_or(|it| it > own.commit)
             }
-            // A forked follower of version 0.3.0 confirms entries that the leader never had.
+            // Raft must not count a copy of entries that this leader never had.
             MsgAppendResponse if message.term == own.term => message.index <= own.lineage.last,
             _ => true,
         }

@@ -155,7 +155,7 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
                 let (claim, before) = (Claim::of(&message), self.pending_snapshot());
                 self.received.insert(index, received);
                 self.step(message)?;
-                if self.pending_snapshot() != before {
+                if let Some(claim) = claim.filter(|_| self.pending_snapshot() != before) {
                     self.lineage = claim.lineage.up_to(index);
                 }
             }

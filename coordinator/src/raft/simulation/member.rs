@@ -56,7 +56,7 @@ pub(super) struct Member {
     pub(super) disk: Disk,
     /// Differs between all processes of all machines.
     pub(super) process_id: u64,
-    /// `false` for version 0.3.0, which neither sends nor checks claims.
+    /// Whether it checks the claims of other members.
     pub(super) has_guard: bool,
     /// `true` after an error about its history, until the next start.
     pub(super) has_ended: bool,
@@ -213,10 +213,7 @@ impl Member {
         let applied = process.published.applied.load(Ordering::Relaxed);
         let handled = self.inbox.drain(..).try_for_each(|input| process.handle(input));
         let outcome = handled.and_then(|()| process.advance());
-        let mut sent = std::mem::take(&mut process.host.sent);
-        if !self.has_guard {
-            sent.iter_mut().for_each(|(_, it)| it.unknown_fields = protobuf::UnknownFields::new());
-        }
+        let sent = std::mem::take(&mut process.host.sent);
         self.has_seen_fork |= !process.published.status.borrow().forked.is_empty();
         if process.host.writing.is_some() {
             self.snapshot_done_ms.get_or_insert(now_ms + SNAPSHOT_MS);

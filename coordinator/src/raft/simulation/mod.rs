@@ -114,11 +114,6 @@ fn run(seed: u64, bug: Option<PlantedBug>) -> (World, Users) {
                 world.now_ms.is_multiple_of(1_000).then(|| disk.sync());
             }
         }
-        if seed % 5 == 4 {
-            // A rolling upgrade, which ends with the faults.
-            let now_ms = world.now_ms;
-            world.members.values_mut().for_each(|it| it.has_guard = it.id % 25_000 < now_ms);
-        }
         world.step();
         users.step(&mut world, true);
         assert!(
@@ -163,10 +158,7 @@ fn random_faults_lose_nothing() {
         "{operations} operations, {results} results, {leaders} leaders, {snapshots} snapshots sent, \
          {forks} forks reported ({rivals} with equal terms), {recoveries} recoveries"
     );
-    // A run with a rolling upgrade may have no booking.
-    assert!(
-        operations > 0 && leaders > 0 && (bookings > 0 || first.parse::<u64>().unwrap() % 5 == 4)
-    );
+    assert!(operations > 0 && leaders > 0 && bookings > 0);
 }
 
 #[test]

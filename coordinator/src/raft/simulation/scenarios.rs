@@ -293,19 +293,15 @@ fn a_forked_member_ends_with_its_disk_unchanged_and_the_leader_names_it() {
 }
 
 #[test]
-fn a_forked_member_counts_as_no_copy_also_beside_an_earlier_release() {
-    for old in ["none", "leader", "keeper"] {
-        let (mut world, keeper) = fork(8, 0, false);
-        let leader = world.leader().unwrap();
-        world.member(leader).has_guard = old != "leader";
-        world.member(keeper).has_guard = old != "keeper";
-        world.heal();
-        world.isolate(&[leader, keeper]);
-        let mut answer = submit(&mut world, leader, "on one disk");
-        wait(&mut world, 4_000);
-        assert!(!matches!(answer.try_recv(), Ok(Ok(_))), "acknowledged with an old {old}");
-        assert_eq!(world.member(keeper).has_ended, old != "keeper");
-    }
+fn a_forked_member_counts_as_no_copy() {
+    let (mut world, keeper) = fork(8, 0, false);
+    let leader = world.leader().unwrap();
+    world.heal();
+    world.isolate(&[leader, keeper]);
+    let mut answer = submit(&mut world, leader, "on one disk");
+    wait(&mut world, 4_000);
+    assert!(!matches!(answer.try_recv(), Ok(Ok(_))), "it was acknowledged");
+    assert!(world.member(keeper).has_ended);
 }
 
 #[test]
