@@ -37,8 +37,7 @@ const KINDS = {
   eval: { hasAnswers: true, tests: true },
   serve: { serves: true },
 };
-// A leader of version 0.4.0 sends only `kind`, in which a loop is `train`.
-const kindOf = (job) => KINDS[job?.job_kind ?? job?.kind] ?? {};
+const kindOf = (job) => KINDS[job?.job_kind] ?? {};
 
 // The address holds the view, so that a link or a reload shows the same.
 const query = new URLSearchParams(location.search);

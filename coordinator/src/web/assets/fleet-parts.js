@@ -54,13 +54,12 @@ const BOOKING_COLUMNS = [
   { title: "Time", classes: "n", cell: bookedTime },
 ];
 
-// A leader of version 0.4.0 sends neither list.
-export const bookingSection = (bookings = []) =>
+export const bookingSection = (bookings) =>
   bookings.length > 0 &&
   html`<section aria-labelledby="bookings"><div class="title"><h2 id="bookings">Bookings <span class="count">${bookings.length}</span></h2></div>
     ${stackedTable("bookings", BOOKING_COLUMNS, bookings)}</section>`;
 
-export const pipelineSection = (pipelines = [], total = 0) =>
+export const pipelineSection = (pipelines, total) =>
   pipelines.length > 0 &&
   html`<section aria-labelledby="pipelines"><div class="title"><h2 id="pipelines">Pipelines <span class="count">${total}</span></h2><a id="all-pipelines" href="/pipelines">All</a></div>
     ${pipelineTable(pipelines)}</section>`;

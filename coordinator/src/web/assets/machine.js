@@ -82,7 +82,7 @@ function hourTable(periods) {
 
 function hourSection(history) {
   if (history.known_since_ms === null) {
-    return html`<p class="empty">No history yet. It begins when every coordinator runs 0.5.0 or later.</p>`;
+    return html`<p class="empty">No history yet.</p>`;
   }
   if (!history.periods.length) return html`<p class="empty">Nothing was measured in this time.</p>`;
   return html`${totals(history.total)}<section aria-labelledby="hours"><div class="title"><h2 id="hours">Hours a day${span.byWeek && ", by week"}</h2>

@@ -55,8 +55,8 @@ document.addEventListener("click", ({ target }) => {
 const COLUMNS = [
   {
     title: "Pipeline",
-    cell: ({ name, user, phase, status, lost_trials }) =>
-      html`<b>${name}</b><div class="muted small">${user && `${user}, `}${statusWord({ phase, status })}</div>
+    cell: ({ name, user, status, lost_trials }) =>
+      html`<b>${name}</b><div class="muted small">${user && `${user}, `}${statusWord({ status })}</div>
         ${lost_trials > 0 && html`<div class="warn small">${many(lost_trials, "lost trial")}</div>`}`,
   },
   {

@@ -45,9 +45,9 @@ function keysOf({ keys, baselines }) {
 const markedName = ({ name, marks = [] }) =>
   html`${visible(name)}${marks.map((mark) => html`<div class="warn small">${visible(mark)}</div>`)}`;
 
-/** Returns the test scores in a reply of `/api/compare`, or `false` if it has none. An older leader sends no `study`. */
+/** Returns the test scores in a reply of `/api/compare`, or `false` if it has none. */
 export function testScores({ study, comparison }) {
-  const metrics = (study?.columns ?? []).map((name) => comparison.metrics.find((it) => it.name === name));
+  const metrics = study.columns.map((name) => comparison.metrics.find((it) => it.name === name));
   if (metrics[0]?.source !== "eval_job" || !study.configurations.length) return false;
   const trained = study.configurations.map((it) => ({ ...it, name: "fine-tuned", seeds: it.jobs.length }));
   const baselines = study.baselines.map((it) => ({ ...it, jobs: [it.evaluation] }));

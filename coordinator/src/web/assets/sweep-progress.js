@@ -4,10 +4,9 @@ import { ending } from "./times.js";
 
 const STATES = ["done", "running", "waiting", "pruned", "lost"];
 
-// A leader of version 0.4.0 sends no counts.
 function count({ trial_counts }, state) {
-  const trials = trial_counts?.[state];
-  if (!trials) return html`<span class="muted">${trials ?? "–"}</span>`;
+  const trials = trial_counts[state];
+  if (!trials) return html`<span class="muted">0</span>`;
   return html`<span class="${state === "lost" && "warn"}">${number(trials)}</span>`;
 }
 

@@ -3,8 +3,8 @@
 const PAGE_ROWS = 50;
 const STATUS_COLOURS = { running: "good", stopping: "warn", stopped: "warn", failed: "bad", cancelled: "muted" };
 
-/** Shows the word for a sweep or a pipeline. A leader before version 0.8.0 sends only the phase. */
-export const statusWord = ({ phase, status = phase }) => html`<span class="${STATUS_COLOURS[status]}">${status}</span>`;
+/** Shows the word for a sweep or a pipeline. */
+export const statusWord = ({ status }) => html`<span class="${STATUS_COLOURS[status]}">${status}</span>`;
 
 /**
  * Shows one row for each item, which becomes a block on a narrow screen. A column has a `title`, a `cell` for an item,
