@@ -119,7 +119,7 @@ impl Context {
     }
 
     /// Adds the way in to a refusal that has no hint. For people, it also names a missing login and
-    /// links recipe keys; scripts get the released texts.
+    /// links recipe keys; scripts get the plain texts.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         match (&failure, &self.way_in) {
             (Failure::Error(report), Some(way))

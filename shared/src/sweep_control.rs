@@ -1,4 +1,4 @@
-//! Changes of a sweep that came after version 0.4.0, and the rule for its lost trials.
+//! Changes of a sweep besides those of `SweepChange`, and the rule for its lost trials.
 
 use serde::{Deserialize, Serialize};
 

@@ -51,7 +51,7 @@ pub(crate) async fn show_sweep(
     output.json(sweep_json(client, sweep).await?)
 }
 
-/// Prints the newest sweeps. Only JSON has their trials, which released scripts read.
+/// Prints the newest sweeps. Only JSON has their trials.
 pub(crate) async fn list_sweeps(
     client: &Client,
     query: &GroupQuery,

@@ -1,6 +1,4 @@
 //! Python rewards of another tool's config, for a fleet that allows them only as commands.
-//!
-//! Up to version 0.3.0, `module.function` became a command, and owners allowed that on their agents.
 
 use fleetune_shared::RewardPermissions;
 use fleetune_shared::recipe::reward::Target;

@@ -106,7 +106,7 @@ pub(super) async fn fleet(visit: Visit) -> JsonReply {
 }
 
 /// Returns at most [`POINTS_MAX`] steps. Evaluations are kept. Losses and the metrics of answers
-/// are the mean of the steps between two points. Released programs read them; the page draws [`curves`].
+/// are the mean of the steps between two points. Scripts read them; the page draws [`curves`].
 pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     let size = steps.len().div_ceil(POINTS_MAX).max(1);
     let point = |steps: &[StepMetrics]| {
@@ -359,7 +359,7 @@ fn position(text: &str) -> Result<GroupPosition, Error> {
 }
 
 /// Returns a page of sweeps without their trials. Without a query, it returns all with their
-/// trials, which released programs read.
+/// trials.
 pub(super) async fn sweeps(visit: Visit, Query(query): Query<GroupsQuery>) -> JsonReply {
     let filter = query.filter()?;
     let read = move |views: &Views<'_>| -> Result<Value, Error> {

@@ -23,7 +23,7 @@ const SWEEP_LEFT_OUT: &str =
 pub(super) struct NewJob {
     from: JobId,
     recipe: String,
-    /// Whether a recipe without `chat_template_path` gives up the job's template. Released programs
+    /// Whether a recipe without `chat_template_path` gives up the job's template. Scripts
     /// begin with the job's `recipe_json`, which never has that key.
     #[serde(default)]
     as_written: bool,

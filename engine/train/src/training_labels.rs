@@ -68,8 +68,8 @@ fn label_in(record: &Value, key: &str) -> Label {
     Label::of(record[key].as_str().unwrap_or_default())
 }
 
-/// Returns the line of an answer, which has no other text than `labels`. A coordinator before 0.8.0 does not know the
-/// file and passes it on to later jobs, and an answer that is no label may repeat its question.
+/// Returns the line of an answer, which has no other text than `labels`. An answer that is no label may
+/// repeat its question.
 fn line_of(record: &Value, labels: &BTreeSet<Label>) -> String {
     let is_label = labels.contains(&label_in(record, "answer"));
     let line = json!({

@@ -2,10 +2,10 @@
 //!
 //! On a GPU, smaller passes and an embedding in host memory leave more memory for activations, so that
 //! less is recomputed. A run on the rows of a data set never needs either to fit. Its estimate and its
-//! placement therefore do not know of them, and also hold for older trainers, which use neither.
+//! placement therefore do not know of them.
 //!
 //! A micro-batch of online RL has whole groups of answers, and is often too large for any GPU. So the
-//! estimate of such a run counts its [`finest_division`], and older trainers need [`estimate_undivided`].
+//! estimate of such a run counts its [`finest_division`]. A run with fixed sizes needs [`estimate_undivided`].
 
 use std::iter::successors;
 

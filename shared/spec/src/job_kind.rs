@@ -22,7 +22,7 @@ pub enum JobKind {
     Merge,
     /// Server of a base model and its adapters.
     Serve,
-    /// Kind that a coordinator of a later version reports.
+    /// Kind that a recording of `top` does not state, or one of a later version.
     #[serde(other)]
     Unknown,
 }

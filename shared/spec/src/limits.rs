@@ -2,7 +2,7 @@
 
 /// Maximum size of the body of a request to a model, at a server and at the coordinator before it.
 pub const REQUEST_BODY_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of that body without its images. Servers before version 0.5.0 take no larger body.
+/// Maximum size of that body without its images.
 pub const REQUEST_TEXT_BYTES_MAX: usize = 4 << 20;
 /// Most stop tokens or stop texts of a request, or of a loop's sample.
 pub const STOPS_MAX: usize = 64;

@@ -438,9 +438,7 @@ fn a_cancelled_sample_is_withdrawn_if_it_was_sent_and_needs_no_trainer() {
     let Some(Action::Send(id, _)) = journal.next_action() else { panic!() };
     assert!(!journal.cancel_samples(|_| false) && journal.cancel_samples(|_| true));
     assert!(matches!(journal.next_action(), Some(Action::Withdraw(other)) if other == id));
-    // An older trainer refuses the withdrawal, and answers the sample.
-    for reply in [Reply::Refused("cannot read the request".into()), reply_with(0)] {
-        journal.on_reply(id, reply).unwrap();
-    }
+    // The trainer may answer the sample before it reads the withdrawal.
+    journal.on_reply(id, reply_with(0)).unwrap();
     assert!(journal.next_action().is_none() && !journal.needs_trainer());
 }

@@ -75,7 +75,7 @@ fn check_varied_files(spec: &SweepSpec, provided: &[InputSlot]) -> Result<(), St
         if let Some(choice) = choices.iter().find(|it| **it != written && !has_files(it)) {
             let why = match is_provided {
                 true => "an earlier stage provides them; make a stage for each value",
-                false => "none were uploaded for it; submit the sweep with Fleetune 0.4.0 or later",
+                false => "none were uploaded for it",
             };
             return Err(format!("the swept `{name}: {choice}` needs files of its own, and {why}"));
         }

@@ -57,7 +57,7 @@ impl fmt::Display for Ending {
 pub enum ServerEnding {
     /// This booking waits for its GPU.
     Booking(BookingId),
-    /// A reason that version 0.4.0 has too, with the same JSON.
+    /// Any other reason, with the JSON of [`Ending`].
     #[serde(untagged)]
     Other(Ending),
 }

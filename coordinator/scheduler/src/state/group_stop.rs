@@ -5,7 +5,7 @@
 //!                 and its jobs are asked to stop     (`transitions::stop`)     from the leader
 //! ```
 //!
-//! The released phases stay: a stopped group is `running` until its last job has ended, and then
+//! A stop adds no phase: a stopped group is `running` until its last job has ended, and then
 //! usually `cancelled`.
 
 use fleetune_shared::view_query::GroupKind;

@@ -70,8 +70,8 @@ impl State {
     /// Returns the memory that must stay free for the owner of an agent's machine while a job runs there at
     /// `level`, beyond the job's own need. Jobs of one machine have this reserve in common.
     ///
-    /// Only an agent that reports a whole machine has the reserve. Agents of 0.7.0 report nothing, and neither
-    /// do the GPUs that an autoscaler announces or `demand` asks about.
+    /// Only an agent that reports a whole machine has the reserve. The GPUs that an autoscaler announces or
+    /// `demand` asks about report nothing.
     pub(crate) fn host_reserve(
         &self,
         agent: &AgentName,

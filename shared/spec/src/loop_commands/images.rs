@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::{Request, unreadable};
 
-/// Start of the JSON of a request with images. Trainers of version 0.4.0 refuse it.
+/// Start of the JSON of a request with images.
 const WITH_IMAGES: &[u8] = br#"{"images":"#;
 
 /// Image among the tokens of a row or a prompt. The trainer inserts its tokens.

@@ -394,7 +394,7 @@ fn read_recipe(path: &Path) -> Result<RecipeOnDisk, Failure> {
 }
 
 /// Returns a warning if rows exceed a model's learned positions. The estimate for transformers
-/// accepts such rows, as in released versions.
+/// accepts such rows.
 fn length_warning(sizer: &Sizer, recipe: &Recipe) -> Option<String> {
     let Sizer::Torch { shape, .. } = sizer else { return None };
     let limit = shape.max_position_embeddings.filter(|_| shape.position_rows > 0)?;

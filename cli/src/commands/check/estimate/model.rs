@@ -10,8 +10,8 @@ use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 
 use crate::Failure;
 
-/// Families that 0.5.0 sized for transformers without `--runtime`, whatever the engine refuses.
-const FORMERLY_HF: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
+/// Families that are sized for transformers without `--runtime` if the engine refuses the run.
+const FALLBACK_FAMILIES: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
 
 /// Runtime that would train the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -78,11 +78,11 @@ impl Model {
         self.spec.as_ref().is_ok_and(|spec| spec.features.wrapper.is_some())
     }
 
-    /// Returns the estimator for runs that the engine refuses, if the family is in [`FORMERLY_HF`].
+    /// Returns the estimator for runs that the engine refuses, if the family is in [`FALLBACK_FAMILIES`].
     pub(super) fn fallback(&self, setting: TorchSetting) -> Option<Sizer> {
         let shape = self.shape.as_ref().ok()?;
         let sizer = || Sizer::Torch { shape: Box::new(shape.clone()), setting };
-        FORMERLY_HF.contains(&shape.model_type.as_str()).then(sizer)
+        FALLBACK_FAMILIES.contains(&shape.model_type.as_str()).then(sizer)
     }
 
     /// Selects the estimator. Returns a note if the architecture is assumed or simplified, or if

@@ -161,7 +161,7 @@ impl ListAnswers {
             // The worst rows by their verdicts include no right one.
             !score.is_of_verdicts() || matches!(self.verdict, None | Some(Verdict::Wrong))
         } else {
-            // Released versions wrote rewards, and gave scripts the rows by their verdicts.
+            // If the score is a reward, scripts get the rows by their verdicts.
             let is_reward = score.name() == "reward" || score.name().starts_with("rewards/");
             !score.is_of_verdicts() && self.verdict.is_none() && (mode == Mode::Table || !is_reward)
         }

@@ -39,7 +39,7 @@ impl DefaultTools {
     }
 }
 
-/// Returns the recipe of a job if it has tools. No other recipe is read, since a later version may have written it.
+/// Returns the recipe of a job if it has tools. No other recipe is parsed.
 pub(super) fn recipe_with_tools(job: &JobView) -> Result<Option<Recipe>, Failure> {
     let keys = serde_json::from_str::<Value>(&job.recipe_json);
     if !keys.is_ok_and(|keys| ToolKeys::NAMES.iter().any(|name| !keys[name].is_null())) {

@@ -133,7 +133,7 @@ impl StageFile {
             let why = "`eval` names the rows, and `of` the stage whose result is evaluated";
             return Err(refused(format!("stage `{name}`: {why}")));
         }
-        // Version 0.7.0 has ignored that key in other stages, so it only gets a warning.
+        // `max_new_tokens` in another stage only gets a warning.
         let keys = options.keys().map(String::as_str).filter(|key| *key != "max_new_tokens");
         let misplaced = keys.chain(self.trials.map(|_| "trials")).next();
         if let Some(key) = misplaced.filter(|_| self.eval.is_none()) {

@@ -100,7 +100,6 @@ pub(super) async fn plan(
             if stage.eval.is_none() && stage.options.max_new_tokens.is_some() {
                 planner.warn("`max_new_tokens` belongs to `eval`, and has no effect here");
             }
-            // Version 0.7.0 has taken such a text, so it only gets a warning.
             if stage.options.has_empty_stop() {
                 planner.warn("an empty `stop` ends no completion; write a text, such as \"\\n\"");
             }

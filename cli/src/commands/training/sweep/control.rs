@@ -15,7 +15,7 @@ use crate::commands::training::stored_sweep::stored;
 use crate::fleet::{TypedName, show_sweeps, sweep_jobs, sweep_name};
 use crate::output::{Output, quantity, sanitize_line};
 
-/// Makes one of the released changes of a sweep, and says what follows from that.
+/// Makes a [`SweepChange`], and says what follows from that.
 pub(super) async fn change(
     client: &Client,
     name: &str,

@@ -109,7 +109,7 @@ impl Uptime {
                 Some(elapsed_ms.checked_sub(before_ms)?)
             }
             Some(_) => None,
-            // The last member was upgraded during this term.
+            // The first reading of a log that began without readings.
             None => date_ms.checked_sub(clock_ms).filter(|ms| *ms <= elapsed_ms),
         };
         let measured_ms = clock_ms.saturating_add(passed_ms.unwrap_or(0));

@@ -27,7 +27,7 @@ const OWN_PROMPTS: [&str; 3] = ["gemma4", "nemotron_h", "nemotron_h_moe"];
 
 /// Returns why Ollama would compute something else for a model, or for an adapter of it.
 pub(super) fn refusal(spec: &ModelSpec, is_adapter: bool) -> Option<String> {
-    // For Gemma 3 and Qwen 3, released versions write the Modelfile with a warning.
+    // For Gemma 3 and Qwen 3, the Modelfile is written with a warning.
     if let Some(why) = without_adapters(spec).filter(|_| is_adapter && !spec.reads_gguf()) {
         return Some(why);
     }

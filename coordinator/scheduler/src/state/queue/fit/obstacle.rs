@@ -75,7 +75,7 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Returns the word of the released views.
+    /// Returns its word in views.
     pub(crate) fn verdict(self) -> Verdict {
         match self {
             Self::Requirements
