@@ -26,7 +26,6 @@ const LINE_GAP_MAX: Duration = Duration::from_secs(600);
 
 /// Statement that a loop still waits.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Notice {
     /// Such as `waiting for the coordinator (4 s): the fleet has no leader`.
     pub text: String,

@@ -44,7 +44,6 @@ impl FromStr for SavedKind {
 /// Path such as `tinker://7/weights/final`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
 pub struct SavedPath {
     /// Loop that saved the checkpoint.
     pub job: JobId,

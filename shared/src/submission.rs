@@ -51,7 +51,6 @@ impl From<Submission> for AnnotatedSubmission {
 
 /// Verdict on a valid submission that was only checked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DryRun {
     /// One plan for each job and each stage with a job, in their order. A sweep has one for its
     /// first trial, and for the first few others that would not be queued.
@@ -62,7 +61,6 @@ pub struct DryRun {
 
 /// What would become of a job, a trial or a stage if it were submitted now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct JobPlan {
     /// Name of the job.
     pub name: String,

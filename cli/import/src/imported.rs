@@ -17,7 +17,6 @@ pub type Imported = ImportedAs<RecipeKeys>;
 
 /// Translated config.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ImportedAs<R> {
     pub tool: Tool,
     pub recipe: R,

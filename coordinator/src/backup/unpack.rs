@@ -24,7 +24,6 @@ use crate::missing::found;
 
 /// Content of a backup that was read in full.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BackupSummary {
     /// Time of the fleet's state.
     pub taken_ms: u64,

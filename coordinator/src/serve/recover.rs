@@ -20,7 +20,6 @@ use crate::stored;
 
 /// Choices for a recovery.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct RecoverOptions {
     /// Folder of a backup. The recovery is refused if that has changes which the survivor lacks.
     pub backup: Option<PathBuf>,
@@ -30,7 +29,6 @@ pub struct RecoverOptions {
 
 /// Outcome of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecoverReport {
     pub jobs: usize,
     pub next_job: JobId,

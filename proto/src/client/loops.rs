@@ -23,7 +23,6 @@ pub struct LoopStream {
 
 /// Message of a [`LoopStream`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum LoopEvent {
     /// The job's attempt, and the number of the last command in its stored checkpoint. Comes
     /// first, and after each change.

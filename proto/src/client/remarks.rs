@@ -18,7 +18,6 @@ tokio::task_local! {
 
 /// Additions of a coordinator to a successful reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Remarks {
     /// Sentences for the user about a submission or a removal.
     pub warnings: Vec<String>,

@@ -22,7 +22,6 @@ const RESERVE_BYTES: u64 = 1 << 30;
 
 /// Page-locked memory of a run, by component. The system can neither swap it nor use it otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[non_exhaustive]
 pub struct HostMemory {
     /// Offloaded inputs of blocks.
     pub activations: ByteSize,

@@ -11,7 +11,6 @@ use crate::serving::estimate_serving;
 
 /// What is given of a server. A limit of [`DecodeLimits`] that is `None` here is chosen.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct ServerSizing {
     /// Storage of the base, as for [`estimate_serving`].
     pub storage: Option<Quantization>,

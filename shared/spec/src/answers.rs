@@ -30,7 +30,6 @@ pub struct RewardInput {
 /// Answer as a server takes it apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct AnswerParts {
     /// Reasoning, without its marks.
     pub reasoning: String,

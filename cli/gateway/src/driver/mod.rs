@@ -32,7 +32,6 @@ pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, DriverError>> + Send
 
 /// Reason why a request has no result.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum DriverError {
     /// The request changed nothing, and the loop continues.
     #[error("{0}")]

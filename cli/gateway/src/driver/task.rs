@@ -190,7 +190,6 @@ impl Task {
                 self.unreachable = None;
                 self.journal.on_reply(id, reply).map_err(ended)?;
             }
-            _ => {}
         }
         Ok(())
     }

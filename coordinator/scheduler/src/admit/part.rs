@@ -13,7 +13,6 @@ const WARNED_MAX: usize = 5;
 
 /// Valid sweep or pipeline with its defaults.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Admitted<T> {
     /// Specification for the log.
     pub spec: T,
@@ -28,7 +27,6 @@ pub fn jobs_to_run(parts: &[Part]) -> impl Iterator<Item = &JobSpec> {
 
 /// Jobs of a sweep or a stage, as far as they are known before it begins.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Part {
     /// Name in messages, such as "stage `dpo`".
     pub subject: String,

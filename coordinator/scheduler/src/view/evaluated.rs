@@ -12,7 +12,6 @@ use crate::state::{Job, Phase};
 
 /// Weights and data that an evaluation job measures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Evaluated {
     /// Job that made the weights, if known.
     pub job: Option<JobId>,

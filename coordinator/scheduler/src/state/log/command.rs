@@ -464,7 +464,6 @@ impl Command {
 /// Change of a loop or of its named checkpoints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-#[non_exhaustive]
 pub enum LoopChange {
     /// Queues an idle loop. Any other stays as it is.
     Wake,

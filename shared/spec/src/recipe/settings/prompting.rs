@@ -23,7 +23,6 @@ pub enum PromptStyle {
 /// All that shapes a prompt, apart from the tokenizer and its chat template.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Prompting {
     /// Default variables of the chat template. Null removes an inherited one.
     #[serde(skip_serializing_if = "Map::is_empty")]
@@ -68,7 +67,6 @@ impl Prompting {
 /// Recipe keys that say where a row has its prompt and its answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RowLayout {
     /// Format of the rows.
     #[serde(skip_serializing_if = "Option::is_none")]
