@@ -66,15 +66,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     let stop = Arc::new(AtomicBool::new(false));
     let (to_observer, replies) = mpsc::channel();
     let (to_tools, tool_replies) = mpsc::channel();
-    let mut observer = StdoutObserver {
-        stop: Arc::clone(&stop),
-        replies,
-        ended: false,
-        parent_protocol: None,
-        epoch: 0.0,
-        reward_metrics: BTreeMap::new(),
-        grammars: SchemaGrammars::default(),
-    };
+    let mut observer = StdoutObserver::new(Arc::clone(&stop), replies);
     let order = match read(order_file) {
         Ok(order) => order,
         Err(message) => return observer.fail(FailureKind::Machine, message),
@@ -271,6 +263,18 @@ struct StdoutObserver {
 }
 
 impl StdoutObserver {
+    fn new(stop: Arc<AtomicBool>, replies: mpsc::Receiver<ScoresReply>) -> Self {
+        Self {
+            stop,
+            replies,
+            ended: false,
+            parent_protocol: None,
+            epoch: 0.0,
+            reward_metrics: BTreeMap::new(),
+            grammars: SchemaGrammars::default(),
+        }
+    }
+
     fn log(&mut self, message: &str) {
         self.event(TrainerEvent::Log { message: message.into() });
     }
@@ -390,5 +394,33 @@ impl Observer for StdoutObserver {
 
     fn reward_metrics(&self) -> BTreeMap<String, f64> {
         self.reward_metrics.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_parent_of_another_protocol_is_asked_for_no_scores() {
+        let merge = json!({"kind": "merge", "model": "m", "adapter": "a", "out": "o"});
+        let unnumbered = json!({"agent_pid": 1, "memory_bytes_limit": 1, "work": merge});
+        let mut later = unnumbered.clone();
+        later["protocol"] = json!(PROTOCOL + 1);
+        for order in [unnumbered, later] {
+            let order: Order = serde_json::from_value(order).unwrap();
+            let mut observer = StdoutObserver::new(Arc::default(), mpsc::channel().1);
+            observer.parent_protocol = order.protocol;
+            let request = RewardRequest::default();
+            for reply in [observer.external_rewards(&request), observer.external_scorers(&request)]
+            {
+                let error = reply.unwrap_err();
+                // The job itself is sound, so another attempt may run it.
+                assert_eq!(error.kind(), FailureKind::Machine);
+                assert!(error.to_string().contains("restart the agent"), "{error}");
+            }
+        }
     }
 }
