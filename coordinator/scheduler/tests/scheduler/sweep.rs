@@ -8,7 +8,7 @@ mod progress;
 mod pruning;
 mod ranking;
 mod stops;
-mod storage;
+pub(crate) mod storage;
 mod winner;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
@@ -625,6 +625,7 @@ fn trials_with_different_groups_are_measured_on_equally_many_answers() {
 #[test]
 fn best_trial_is_kept_and_ages_from_the_end_of_its_sweep() {
     let mut simulation = Simulation::new(1);
+    simulation.fleet.stopwatch = Some((1, 0));
     let name =
         simulation.begin("{max_concurrent: 1, parameters: {learning_rate: [1e-7, 3e-4, 0.1]}}");
     let [worse, best] = [(); 2].map(|()| {
@@ -634,17 +635,18 @@ fn best_trial_is_kept_and_ages_from_the_end_of_its_sweep() {
     });
     simulation.fleet.wait(1000);
     let (state, then_ms) = (&simulation.fleet.state, simulation.fleet.now_ms);
-    assert_eq!(state.expired(then_ms), [worse].into());
+    assert_eq!(storage::expired(&simulation.fleet, 0), [worse].into());
     let old = JobSelection { ended_before_ms: Some(then_ms), ..JobSelection::default() };
     assert_eq!(state.removal(&old).unwrap().jobs, [worse].into());
     let named = JobSelection { jobs: [best].into(), ..old };
     assert!(matches!(state.removal(&named), Err(Refusal::Sweep { .. })));
 
     let ended_ms = simulation.finish(&name, false).ended_ms.unwrap();
-    let state = &simulation.fleet.state;
-    assert!(!state.expired(ended_ms).contains(&best));
-    assert!(state.expired(ended_ms + 1).contains(&best));
-    assert!(state.removal(&named).is_ok());
+    simulation.fleet.wait(1000);
+    let age_ms = simulation.fleet.now_ms - ended_ms;
+    assert!(!storage::expired(&simulation.fleet, age_ms).contains(&best));
+    assert!(storage::expired(&simulation.fleet, age_ms - 1).contains(&best));
+    assert!(simulation.fleet.state.removal(&named).is_ok());
 }
 
 #[test]

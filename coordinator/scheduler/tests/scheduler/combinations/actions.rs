@@ -147,7 +147,7 @@ impl Action {
             }
             Self::CleanUp => lab.clean_up()?,
             Self::Expire => {
-                let jobs = lab.state().expired(now_ms.saturating_sub(3 * TURN_MS));
+                let jobs = crate::sweep::storage::expired(lab.fleet(), 3 * TURN_MS);
                 lab.command(Command::RemoveFiles { jobs, now_ms }).ok()?;
             }
             Self::Limit => {

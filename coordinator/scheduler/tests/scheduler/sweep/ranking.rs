@@ -78,6 +78,7 @@ fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
 #[test]
 fn the_first_seed_of_an_open_group_does_not_expire() {
     let mut simulation = Simulation::new(0);
+    simulation.fleet.stopwatch = Some((1, 0));
     let parameters = "parameters: {learning_rate: [1e-4, 2e-4], seed: [1, 2, 3]}";
     simulation.begin(&format!("{{max_concurrent: 1, {parameters}}}\n{MEAN}"));
     let [_, second] = [(); 2].map(|()| {
@@ -86,7 +87,7 @@ fn the_first_seed_of_an_open_group_does_not_expire() {
         id
     });
     simulation.fleet.wait(1000);
-    assert_eq!(simulation.fleet.state.expired(simulation.fleet.now_ms), [second].into());
+    assert_eq!(storage::expired(&simulation.fleet, 0), [second].into());
 }
 
 #[test]

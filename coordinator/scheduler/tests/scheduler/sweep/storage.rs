@@ -73,6 +73,12 @@ fn retention(
     Retention { state, results_ms, pruned_ms, tags: tags.clone(), judges, served }
 }
 
+/// Returns the jobs whose files have expired by now, if results are kept for `kept_ms`.
+pub(crate) fn expired(fleet: &Fleet, kept_ms: u64) -> BTreeSet<JobId> {
+    let state = fleet.state.at(&fleet.reading().expect("ages need a stopwatch"));
+    Retention { state, ..retention(fleet, &KeptTags::default(), Some(kept_ms), None) }.expired()
+}
+
 #[test]
 fn a_served_result_stays_and_its_age_counts_from_its_last_request() {
     let fleet = after_a_sweep();

@@ -54,20 +54,6 @@ impl State {
         Ok(removal)
     }
 
-    /// Returns the jobs with files that were last needed before a time. The result of a sweep or of
-    /// a stage is needed until the sweep or the pipeline ends.
-    #[must_use]
-    pub fn expired(&self, before_ms: u64) -> BTreeSet<JobId> {
-        let held = self.held_results(|_| true);
-        let is_expired = |job: &&Job| {
-            let holders = held.get(&job.id).map(Vec::as_slice).unwrap_or_default();
-            holders.iter().all(|it| it.ended_ms().is_some())
-                && in_use::ends_of_need_ms(job, holders)
-                    .is_some_and(|it| it.into_iter().all(|at| at < before_ms))
-        };
-        self.jobs().filter(is_expired).map(|job| job.id).collect()
-    }
-
     pub(crate) fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
         let files = self.jobs().filter(|job| jobs.contains(&job.id)).flat_map(Job::files);
         let mut blobs: BTreeMap<BlobHash, u64> = files.map(|f| (f.blob, f.bytes.0)).collect();

@@ -191,7 +191,7 @@ fn a_job_that_an_earlier_leader_cancelled_has_no_checkpoint() {
         }
         fleet.state.apply_entry(serde_json::from_value(entry).unwrap());
         assert_eq!(fleet.job(job).stored_checkpoint().is_some(), keeps);
-        assert_eq!(fleet.state.expired(2_000).contains(&job), keeps);
+        assert_eq!(fleet.job(job).files().next().is_some(), keeps);
     }
 }
 
