@@ -38,7 +38,7 @@ pub(crate) struct Order {
     /// of the machine's own account.
     #[serde(default)]
     pub(crate) may_lack_sandbox: bool,
-    /// Hashes of the model's files that the agent has verified. Agents before 0.6.0 give none.
+    /// Hashes of the model's files that the agent has verified.
     #[serde(default)]
     pub(crate) hashes: KnownHashes,
     pub(crate) work: OrderedWork,

@@ -19,7 +19,6 @@ pub const NOTE_CHARS_MAX: usize = 1000;
 /// Tags and the note of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Annotation {
     /// [Its tags](../train/jobs.md#tags-and-notes) as a sorted list.
     pub tags: BTreeSet<String>,

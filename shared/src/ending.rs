@@ -44,7 +44,7 @@ pub enum StopCause {
     FailedScript,
     /// The gateway of a loop has stayed away, as after `kill -9`.
     LostGateway,
-    /// The coordinator does not say, as in the lists of version 0.6.0, or names a later cause.
+    /// A recording of `top` does not say, or names a later cause.
     #[serde(other)]
     Unknown,
 }

@@ -41,7 +41,7 @@ pub fn has_only_likelihoods(summary: &TrainSummary) -> bool {
 pub struct JobEvaluation {
     /// Inputs besides the weights.
     inputs: Vec<Input>,
-    /// `None` if a coordinator before version 0.6.0 has described the job.
+    /// `None` if the view of the job lacks it.
     max_new_tokens: Option<u32>,
     /// Options that differ from their defaults.
     options: Option<Map<String, Value>>,

@@ -14,7 +14,6 @@ const REWARD: &str = "eval_reward";
 /// Evaluation of the weights in a result. It is derived and never stored, so jobs of earlier
 /// versions have it too.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct ResultScores {
     /// Optimizer step of the weights.
     pub step: u64,

@@ -34,7 +34,6 @@ pub trait Host: Send + Sync {
 
 /// Job that a script asks for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NewJob {
     /// Initial weights.
     pub start: LoopStart,
@@ -46,7 +45,6 @@ pub struct NewJob {
 
 /// End of a training client's job.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Ending {
     /// The job.
     pub job: JobId,

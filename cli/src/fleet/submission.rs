@@ -29,7 +29,7 @@ pub(crate) struct Submitted {
     pub(crate) group: String,
 }
 
-/// Stages of a pipeline that its released specification cannot express.
+/// Stages of a pipeline that are submitted beside its specification.
 #[derive(Default)]
 pub(crate) struct FurtherStages {
     /// Stages with `trials: all`.

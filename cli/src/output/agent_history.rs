@@ -16,7 +16,7 @@ const COLUMNS: [&str; 8] =
     [">offered", ">jobs", "?>booked", ">idle", ">owner", "?>drained", ">faulty", ">offline"];
 const LEGEND: &str =
     "offered = jobs + booked + idle; time without a coordinator or allocation is in no column";
-const NOT_BEGUN: &str = "no history yet; it begins when every coordinator runs 0.5.0 or later";
+const NOT_BEGUN: &str = "no history yet";
 
 /// Result of `fleetune agent show`.
 pub(crate) struct AgentCard<'a> {

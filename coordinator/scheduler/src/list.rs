@@ -21,14 +21,9 @@ const PAGE_JOBS_MAX: usize = 2_000;
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Returns one page of the jobs that pass a filter, newest first.
+/// Tags are private, so they match only jobs that the reader `can_read`.
 #[must_use]
-pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
-    page_for(state, liveness, filter, &|_| true)
-}
-
-/// Returns the same for a reader. Tags are private, so they match only jobs that it `can_read`.
-#[must_use]
-pub fn page_for(
+pub fn page(
     state: &State,
     liveness: &Liveness,
     filter: &JobFilter,

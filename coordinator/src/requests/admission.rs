@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_estimate::HostMemory;
 use fleetune_estimate::run_plan::host_of_job;
 use fleetune_scheduler::admit::part::jobs_to_run;
-use fleetune_scheduler::admit::pipeline::{duplicate_warning, pipeline_with_tests};
+use fleetune_scheduler::admit::pipeline::duplicate_warning;
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::serving::judges::judge_warning;
 use fleetune_scheduler::serving::model::ServedModel;
@@ -101,7 +101,7 @@ impl Valid {
                         require_named(state, caller, spec)?;
                     }
                 }
-                let Admitted { spec, parts, .. } = pipeline_with_tests(state, spec, trial_tests)?;
+                let Admitted { spec, parts, .. } = admit::pipeline(state, spec, trial_tests)?;
                 state.require_pipeline_priority(&spec)?;
                 (Command::StartPipeline { request, spec: Box::new(spec), now_ms }, parts)
             }

@@ -34,7 +34,7 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Number of jobs that are admitted without moving to a blocking thread.
 const INLINE_JOBS_MAX: usize = 8;
 
-/// Submission with what its released form cannot say.
+/// Submission with the tests of its trials.
 pub(crate) struct NewWork {
     pub(crate) annotated: AnnotatedSubmission,
     /// Stages of a pipeline with `trials: all`.

@@ -242,13 +242,8 @@ impl<'a> Views<'a> {
         let queued = JobFilter { phases: vec![JobPhase::Queued], limit: Some(0), ..filter.clone() };
         let has_starts = (filter.phases.is_empty() || filter.phases.contains(&JobPhase::Queued))
             && has_queued_jobs(&self.state)
-            && list::page_for(&self.state, &self.liveness, &queued, &can_read).total > 0;
-        self.listed_page(list::page_for(
-            self.state_for(has_starts),
-            &self.liveness,
-            filter,
-            &can_read,
-        ))
+            && list::page(&self.state, &self.liveness, &queued, &can_read).total > 0;
+        self.listed_page(list::page(self.state_for(has_starts), &self.liveness, filter, &can_read))
     }
 
     /// Returns the first jobs of the queue.

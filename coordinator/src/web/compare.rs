@@ -115,7 +115,7 @@ fn with_curves(comparison: &Comparison) -> Vec<JobId> {
     colours.into_iter().flat_map(|jobs| jobs.into_iter().take(SEEDS_MAX)).collect()
 }
 
-/// Returns the `points` that the page draws of a run. Released programs read the other keys.
+/// Returns the `points` that the page draws of a run. Scripts read the other keys.
 fn curves(views: &Views<'_>, run: &WholeRun, comparison: &Comparison, zoom: Zoom) -> Value {
     let thinned = |curve: BTreeMap<u64, f64>| {
         let points: Vec<(u64, f64)> = curve.into_iter().collect();

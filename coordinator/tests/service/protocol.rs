@@ -143,7 +143,10 @@ async fn a_data_folder_of_a_newer_number_is_refused_and_keeps_every_byte() {
         let started = fleetune_coordinator::serve(settings.clone(), drop, async {}).await;
         let error = started.unwrap_err().to_string();
         assert!(error.contains("a newer version of Fleetune wrote it"), "{error}");
-        let error = fleetune_coordinator::recover(data).unwrap_err().to_string();
+        let error =
+            fleetune_coordinator::recover(data, &fleetune_coordinator::RecoverOptions::default())
+                .unwrap_err()
+                .to_string();
         assert!(error.contains(recovery), "{error}");
         assert_eq!(hashes_below(data), before);
     };

@@ -51,6 +51,10 @@ pub(crate) struct RowSettings {
     pub(crate) fits_to_template: bool,
     /// `keep_end` shortens long text before it is tokenised, and keeps the answers of a pair whole.
     pub(crate) cuts_before_answers: bool,
+    /// A prompt and its completion are tokenised as one text.
+    pub(crate) joins_completions: bool,
+    /// The files of a folder are those of its splits, and not the `former_sets` of its job.
+    pub(crate) reads_splits: bool,
     /// `test_split_size` may hold out all rows of a prompt together.
     pub(crate) splits_by_prompts: bool,
     /// The token cache holds the rows.
@@ -91,6 +95,8 @@ impl RowRules {
             adds_template_arguments: !is_current,
             fits_to_template: is_current,
             cuts_before_answers: is_since_third,
+            joins_completions: is_since_third,
+            reads_splits: is_since_third,
             splits_by_prompts: is_current,
             is_cached: is_current,
         }

@@ -62,7 +62,6 @@ pub struct Selection<'a> {
 
 /// Part of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Page {
     /// Length of the whole list.
     pub total: usize,

@@ -174,9 +174,8 @@ pub(crate) struct CoordinatorArgs {
     /// and a removal that names it is refused. A loop's named checkpoints still expire as its
     /// script has asked. The variable has tags with commas.
     ///
-    /// A tag of any one coordinator holds for the fleet, also while that coordinator is down, once
-    /// all run version 0.5.0 or later. If no coordinator names it any more, it holds until no job
-    /// with files has it.
+    /// A tag of any one coordinator holds for the fleet, also while that coordinator is down. If
+    /// no coordinator names it any more, it holds until no job with files has it.
     #[arg(
         long = "keep-tag",
         value_name = "TAG",

@@ -162,8 +162,7 @@ impl Pull {
     }
 }
 
-/// Returns the scores and answers of the job `later`, if it has evaluated these weights. In version
-/// 0.3.0, `last` meant that job.
+/// Returns the scores and answers of the job `later`, if it has evaluated these weights.
 async fn scores_of(
     client: &Client,
     later: JobId,

@@ -226,7 +226,7 @@ fn with_link(paragraph: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::command_line;
+    use crate::commands::{command_line, program};
     use crate::manual::Section;
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
             }
         }
         let line = command_line();
-        let page = Page::named("cli").unwrap().markdown(&line);
+        let page = Page::named("cli").unwrap().markdown(&program());
         check("fleetune", &line, &Section::all(&page));
         assert!(page.contains("\n### fleetune sweep best\n"));
         assert!(page.contains("```text\nfleetune sweep best [OPTIONS] <NAME>\n```"));

@@ -25,7 +25,7 @@ fn section(row: &RouteRow) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manual::Section;
+    use crate::manual::{Page, Section};
 
     #[test]
     fn a_section_has_its_routes_and_who_may_call_them() {
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn every_link_to_the_json_reference_has_its_section() {
         let page = markdown();
-        let json = crate::output::JSON_SECTIONS.join("\n\n");
+        let json = Page::named("json").unwrap().markdown(&crate::commands::program());
         let sections = Section::all(&json);
         for rest in page.split("](json.md#").skip(1) {
             let (link, _) = rest.split_once(')').unwrap();

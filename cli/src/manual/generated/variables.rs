@@ -277,7 +277,7 @@ mod tests {
     use regex::Regex;
 
     use super::*;
-    use crate::commands::command_line;
+    use crate::commands::{command_line, program};
     use crate::manual::Page;
 
     /// Folders of the product's sources.
@@ -324,7 +324,7 @@ mod tests {
             scan(&root.join(folder), &pattern, &mut read);
         }
         read.retain(|name| !INTERNAL.iter().any(|it| name.starts_with(&format!("FLEETUNE_{it}"))));
-        let page = Page::named("environment").unwrap().markdown(&command_line());
+        let page = Page::named("environment").unwrap().markdown(&program());
         let listed = pattern.find_iter(&page).map(|name| name.as_str().to_owned()).collect();
         let odd: Vec<_> = read.symmetric_difference(&listed).collect();
         assert!(odd.is_empty(), "add to TABLE or INTERNAL, or remove from TABLE: {odd:?}");

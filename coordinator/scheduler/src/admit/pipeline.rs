@@ -27,18 +27,11 @@ pub const STAGES_MAX: usize = 100;
 const REGISTER_NAME_BYTES_MAX: usize = 200;
 
 /// Checks each stage of a new pipeline as a job or a sweep, and decides its defaults.
-///
-/// # Errors
-/// Those of the first invalid stage.
-pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSpec>, AdmitError> {
-    pipeline_with_tests(state, spec, &[])
-}
-
-/// Does the same for a pipeline that has the templates of `tests` among its stages.
+/// The templates of `tests` are among its stages.
 ///
 /// # Errors
 /// The errors of the first invalid stage or template.
-pub fn pipeline_with_tests(
+pub fn pipeline(
     state: &State,
     mut spec: PipelineSpec,
     tests: &[TrialTests],

@@ -1,7 +1,7 @@
-//! The key under which the fleet compares jobs. It adds images to the closed [`EstimateKey`].
+//! The key under which the fleet compares jobs. It adds images to [`EstimateKey`].
 
 use fleetune_shared::inputs::{InputKind, JobInputs};
-use fleetune_shared::{JobSpec, ModelSpec, Recipe, Work};
+use fleetune_shared::{JobSpec, ModelSpec, Recipe};
 use serde::{Deserialize, Serialize};
 
 use super::estimate_key::{EstimateKey, Log2Bucket};
@@ -59,7 +59,8 @@ impl ImageKey {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole};
+    use fleetune_shared::job::EvalTower;
+    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole, Work};
 
     use super::*;
 
@@ -68,14 +69,21 @@ mod tests {
         let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
             "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
             "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
-        let has_images = |name: &str| {
+        let has_images = |(name, tower): (&str, Option<EvalTower>)| {
             let name = name.to_owned().try_into().unwrap();
             let file = ArtifactFile { name, blob: BlobHash([0; 32]), bytes: ByteSize(1) };
             let inputs = vec![Input { role: InputRole::Data, file }];
             let model = ModelSpec::from_hf_config(config).unwrap();
-            let spec = JobSpec::new("test".into(), Work::Eval(EvalSpec::default()), inputs, model);
+            let spec = JobSpec::new(
+                "test".into(),
+                Work::Eval(EvalSpec { tower, ..EvalSpec::default() }),
+                inputs,
+                model,
+            );
             JobKey::of(&spec).map(|key| key.images.is_some())
         };
-        assert_eq!(["test.jsonl", "test.0.imagepack"].map(has_images), [Some(false), Some(true)]);
+        let tower = EvalTower { cpu_bytes: 1, gpu_bytes: 1, quantization: None };
+        let jobs = [("test.jsonl", None), ("test.0.imagepack", Some(tower))];
+        assert_eq!(jobs.map(has_images), [Some(false), Some(true)]);
     }
 }

@@ -19,7 +19,6 @@ const CONTENDERS_MAX: usize = 8;
 
 /// Jobs whose values in one column count their stored answers.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Contest {
     /// The ranking metric, or else the nearest column that counts stored answers of two jobs.
     pub column: String,
@@ -31,7 +30,6 @@ pub struct Contest {
 
 /// Job with its answers.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Contender {
     /// The training job.
     pub job: JobId,

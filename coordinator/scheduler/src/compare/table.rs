@@ -55,7 +55,7 @@ fn row(
     metrics: BTreeMap<String, Measurement>,
 ) -> Row {
     let job = &run.job;
-    // The released values of `status` have neither `stopping` nor `aborted`.
+    // The documented values of `status` have neither `stopping` nor `aborted`.
     let is_stopped = job.phase == JobPhase::Succeeded && job.was_stopped();
     let values = settings.iter().map(|setting| setting.shown.clone());
     Row {

@@ -31,8 +31,7 @@ pub fn dry_run(
     parts: Vec<Part>,
     now_ms: u64,
 ) -> DryRun {
-    let mut run = DryRun::default();
-    run.jobs = plans(state, liveness, jobs, now_ms);
+    let mut run = DryRun { jobs: plans(state, liveness, jobs, now_ms), ..DryRun::default() };
     for part in parts {
         let blocked =
             part.jobs.iter().skip(1).filter(|job| !part.is_reused && !can_run(state, job));

@@ -114,10 +114,12 @@ pub(super) fn sized(
     if gpu.1.verdict != Verdict::Fits && can_come() {
         return spec;
     }
-    let mut sizing = ServerSizing::default();
-    sizing.storage = usual.storage(&base.model, device);
-    sizing.adapter_bytes = usual.adapter_bytes;
-    sizing.shares_gpu = gpu.1.jobs_max > 1;
+    let sizing = ServerSizing {
+        storage: usual.storage(&base.model, device),
+        adapter_bytes: usual.adapter_bytes,
+        shares_gpu: gpu.1.jobs_max > 1,
+        ..ServerSizing::default()
+    };
     let Some(memory) = share_of(state, gpu) else { return spec };
     job_of(base, ServeSpec { limits: sizing.on_gpu(&base.model, memory), ..usual })
 }

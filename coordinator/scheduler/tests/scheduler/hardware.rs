@@ -112,7 +112,7 @@ fn the_merge_of_a_run_with_images_counts_the_tower_in_a_pipeline_too() {
         stage("merge", vec![adapter], merge(&fleet, None)),
     ];
     let spec = Box::new(PipelineSpec { name: "p".into(), user: "ann".into(), stages });
-    let admitted = admit::pipeline(&fleet.state, (*spec).clone()).unwrap();
+    let admitted = admit::pipeline(&fleet.state, (*spec).clone(), &[]).unwrap();
     let (request, now_ms) = (RequestId("p".into()), fleet.now_ms);
     fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
     fleet.advance_pipelines();

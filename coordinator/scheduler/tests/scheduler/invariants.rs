@@ -149,8 +149,9 @@ fn check_copies(Fleet { state, liveness, log, .. }: &Fleet) {
     assert_eq!(read.hash(), hash);
     // Equality covers the derived indexes.
     assert_eq!(read, *state);
-    let lists =
-        |state: &State| (view::history(state), list::page(state, liveness, &JobFilter::default()));
+    let lists = |state: &State| {
+        (view::history(state), list::page(state, liveness, &JobFilter::default(), &|_| true))
+    };
     assert_eq!(lists(&read), lists(state));
 
     let mut replayed = State::default();

@@ -538,7 +538,7 @@ fn jobs_are_listed_page_by_page_newest_first() {
     fleet.settle();
     fleet.start(ids[0]);
     fleet.finish(ids[0]);
-    let page = |filter: &JobFilter| list::page(&fleet.state, &fleet.liveness, filter);
+    let page = |filter: &JobFilter| list::page(&fleet.state, &fleet.liveness, filter, &|_| true);
     let numbers = |page: &JobPage| page.jobs.iter().map(|job| job.id).collect::<Vec<_>>();
 
     let mut filter = JobFilter { limit: Some(4), ..JobFilter::default() };
@@ -559,7 +559,7 @@ fn jobs_are_listed_page_by_page_newest_first() {
     assert_eq!((numbers(&page), page.total), (vec![ids[0]], 1));
     assert!(page.jobs[0].artifact.is_some() && page.jobs[0].lineage.is_some());
     let none = JobFilter { sweep: Some("others".into()), ..succeeded };
-    assert_eq!(list::page(&fleet.state, &fleet.liveness, &none), JobPage::default());
+    assert_eq!(list::page(&fleet.state, &fleet.liveness, &none, &|_| true), JobPage::default());
 }
 
 #[test]
@@ -575,7 +575,7 @@ fn jobs_are_listed_by_user_and_name() {
     let listed = |user: Option<&str>, name: Option<&str>, results| {
         let (user, name) = (user.map(String::from), name.map(String::from));
         let filter = JobFilter { user, name, results, own: true, ..JobFilter::default() };
-        let page = list::page(&fleet.state, &fleet.liveness, &filter);
+        let page = list::page(&fleet.state, &fleet.liveness, &filter, &|_| true);
         assert_eq!(page.total, page.jobs.len() as u64);
         page.jobs.iter().map(|job| job.id.0).collect::<Vec<_>>()
     };
@@ -600,7 +600,7 @@ fn results_are_listed_by_kind_end_and_reader() {
     });
     let listed = |wanted, shared| {
         let filter = JobFilter { results: true, wanted, shared, ..JobFilter::default() };
-        let page = list::page_for(&fleet.state, &fleet.liveness, &filter, &|job| job.id != last);
+        let page = list::page(&fleet.state, &fleet.liveness, &filter, &|job| job.id != last);
         assert_eq!(page.total, page.jobs.len() as u64);
         page.jobs.iter().map(|job| job.id.0).collect::<Vec<_>>()
     };

@@ -12,7 +12,7 @@ use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::{ArtifactKind, BlobHash, Device, EvalSpec, JobSpec, Work};
 use serde_json::{Value, json};
 
-use crate::scenario::{Fleet, artifact, name, needs, pipeline_commands, with_whole_jobs};
+use crate::scenario::{Fleet, artifact, name, needs, with_whole_jobs};
 
 /// Returns an entry of 0.8.0. One without an operation lacks that key.
 fn entry(command: &Value, operation: Option<&Value>) -> Vec<u8> {
@@ -322,7 +322,7 @@ fn with_training(files: &[InputFile]) -> (Fleet, Value) {
 /// Starts a pipeline whose only stage has `spec`, and returns how that stage begins.
 fn start_of(fleet: &mut Fleet, spec: &Value) -> StageStart {
     fleet.apply(converted(&pipeline_of(spec))).reply.unwrap();
-    match pipeline_commands(&fleet.state, fleet.now_ms).remove(0) {
+    match fleetune_scheduler::pipeline::steps(&fleet.state, fleet.now_ms).remove(0).remove(0) {
         Command::BeginStage { start, .. } => start,
         other => panic!("{other:?}"),
     }

@@ -64,7 +64,7 @@ pub(super) fn propose(world: &mut World, to: u64, command: Command) -> Answer<Ou
     propose_followed(world, to, command, None)
 }
 
-/// Does the same, with a `next` command and a timing if all members compare histories.
+/// Does the same, with a `next` command in the entry.
 fn propose_followed(
     world: &mut World,
     to: u64,
@@ -72,16 +72,12 @@ fn propose_followed(
     next: Option<Command>,
 ) -> Answer<Outcome> {
     let (now_ms, date_ms) = (world.now_ms, date_ms(world, to));
-    let is_upgraded = world.members.values().all(|member| member.has_guard);
     let (member, (answer, reply)) = (world.member(to), oneshot::channel());
     let stopwatch = member.process_id.wrapping_add(member.status().unwrap().term << 32);
-    let reading = is_upgraded.then(|| ClockReading::new(stopwatch, now_ms, date_ms));
+    let reading = Some(ClockReading::new(stopwatch, now_ms, date_ms));
     let fleet = member.state().unwrap().1;
-    let mut entry =
-        fleet.state.decide(command.followed_by(next.filter(|_| is_upgraded))).timed(reading);
-    if is_upgraded {
-        entry = with_timing(&fleet.state, entry, &StepRates::default());
-    }
+    let entry = fleet.state.decide(command.followed_by(next)).timed(reading);
+    let entry = with_timing(&fleet.state, entry, &StepRates::default());
     member.push(Input::Propose(encode(&entry).unwrap(), answer));
     reply
 }

@@ -84,8 +84,8 @@ async fn a_survivor_that_was_behind_overwrites_nothing_and_its_users_find_it() {
     cluster.stop(0).await;
 
     let recover = |backup: &TempDir| {
-        let mut options = RecoverOptions::default();
-        options.backup = Some(backup.path().into());
+        let options =
+            RecoverOptions { backup: Some(backup.path().into()), ..RecoverOptions::default() };
         fleetune_coordinator::recover(survivor.path(), &options)
     };
     let why = recover(&newer).unwrap_err().to_string();

@@ -245,7 +245,7 @@ impl Encoder {
 
     /// Tokenises a prompt and its completion as one text.
     fn completion(&self, prompt: String, completion: &str) -> Result<EncodedSample> {
-        if self.reading.rules().is_since_third() {
+        if self.reading.rules().settings().joins_completions {
             let trained = self.after_prompt(prompt.len());
             return self.text(
                 Guarded { text: prompt + completion, pairs: Vec::new() },

@@ -114,8 +114,7 @@ mod tests {
 
     #[test]
     fn examples_follow_the_system_prompt() {
-        let mut prompting = Prompting::default();
-        prompting.system_prompt = Some("Sort.".into());
+        let prompting = Prompting { system_prompt: Some("Sort.".into()), ..Prompting::default() };
         let asked = |text: &str, has_template: bool| {
             let question = Question::Chat(Conversation::question(text));
             let mut examples = Fewshot::new(&prompting);

@@ -96,13 +96,13 @@ impl ImageColumns {
     /// Returns those of a recipe's own keys.
     #[must_use]
     pub fn of_keys(keys: &RecipeKeys) -> Self {
-        let mut layout = RowLayout::default();
-        layout.dataset_columns = keys.dataset_columns.clone().unwrap_or_default();
-        layout.dataset_text_field.clone_from(&keys.dataset_text_field);
-        layout.prompt_template.clone_from(&keys.prompt_template);
-        layout.message_property_mappings =
-            keys.message_property_mappings.clone().unwrap_or_default();
-        Self::of(&layout)
+        Self::of(&RowLayout {
+            dataset_columns: keys.dataset_columns.clone().unwrap_or_default(),
+            dataset_text_field: keys.dataset_text_field.clone(),
+            prompt_template: keys.prompt_template.clone(),
+            message_property_mappings: keys.message_property_mappings.clone().unwrap_or_default(),
+            ..RowLayout::default()
+        })
     }
 
     /// Returns whether the usual names count in a row with these columns. A template that reads none

@@ -99,7 +99,7 @@ impl Datasets {
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
         let sets = match &files.former_sets {
-            Some(sets) if !reading.rules().is_since_third() => sets,
+            Some(sets) if !reading.rules().settings().reads_splits => sets,
             _ => &files.sets,
         };
         let in_blocks = options.reads_blocks(settings);

@@ -10,10 +10,7 @@ use crate::chat::model_format::ModelFormat;
 /// Returns the keys that a result of training on these rows records of their style.
 #[must_use]
 pub fn style_of_rows(rows: &Dataset) -> Prompting {
-    let mut prompting = Prompting::default();
-    prompting.style = rows.style();
-    prompting.plain_prompts = rows.is_mixed;
-    prompting
+    Prompting { style: rows.style(), plain_prompts: rows.is_mixed, ..Prompting::default() }
 }
 
 /// Returns [`style_of_rows`] for prompts.

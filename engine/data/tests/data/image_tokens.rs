@@ -272,8 +272,7 @@ fn images_and_their_marks_are_never_labelled() {
 fn no_image_is_dropped_in_silence() {
     let mut family = Family::new("qwen3_5");
     let question = question_with_images("What?", vec![family.image()]);
-    let mut plain = Prompting::default();
-    plain.style = Some(PromptStyle::Plain);
+    let plain = Prompting { style: Some(PromptStyle::Plain), ..Prompting::default() };
     for has_template in [true, false] {
         assert_eq!(images_of(&question.clone().shaped(&plain, has_template)), [family.image()]);
     }

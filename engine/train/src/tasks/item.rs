@@ -354,8 +354,7 @@ impl Item {
         if let Some(choices) = grades.cells.get("choices") {
             let answer = grades.cells.get("answer").ok_or("`answer` is missing or empty")?;
             let (choices, answer) = choice(choices, answer)?;
-            let mut plain = Prompting::default();
-            plain.style = Some(PromptStyle::Plain);
+            let plain = Prompting { style: Some(PromptStyle::Plain), ..Prompting::default() };
             let context = match self.question.clone().map(|it| it.shaped(&plain, true)) {
                 Some(text @ (Question::Text(_) | Question::Literal(_))) => text,
                 // Only a chat template places images.

@@ -26,7 +26,6 @@ use crate::{EngineError, Result};
 /// Options of an evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct EvalOptions {
     /// Recipe whose prompt keys, rewards and scorers apply.
     pub recipe: Option<Recipe>,

@@ -315,14 +315,15 @@ fn name_of(model: &Path) -> String {
 
 impl LimitArgs {
     fn sizing(&self, storage: Option<Quantization>) -> ServerSizing {
-        let mut sizing = ServerSizing::default();
-        sizing.storage = storage;
-        sizing.adapter_bytes = self.adapter_memory;
-        sizing.context_tokens = self.max_model_len;
-        sizing.cache_tokens = self.kv_cache_tokens;
-        sizing.batch_tokens = self.max_num_batched_tokens;
-        sizing.sequences = self.max_num_seqs;
-        sizing
+        ServerSizing {
+            storage,
+            adapter_bytes: self.adapter_memory,
+            context_tokens: self.max_model_len,
+            cache_tokens: self.kv_cache_tokens,
+            batch_tokens: self.max_num_batched_tokens,
+            sequences: self.max_num_seqs,
+            ..ServerSizing::default()
+        }
     }
 }
 

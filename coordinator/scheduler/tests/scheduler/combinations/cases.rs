@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::admit::pipeline::{duplicate_warning, pipeline_with_tests};
+use fleetune_scheduler::admit;
+use fleetune_scheduler::admit::pipeline::duplicate_warning;
 use fleetune_scheduler::explain::dry_run;
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_shared::ending::Ending;
@@ -215,7 +216,7 @@ fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
     let mut lab = begun(Study::new("grid", 2));
     let warns = |lab: &Lab, size: usize| {
         let (spec, tests) = Study::new("grid", size).pipeline();
-        let spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
+        let spec = admit::pipeline(lab.state(), spec, &tests).unwrap().spec;
         duplicate_warning(lab.state(), &spec).is_some_and(|it| it.contains("`study`"))
     };
     assert!(warns(&lab, 2) && !warns(&lab, 3));
@@ -228,7 +229,7 @@ fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
 fn the_edition_of_the_defaults_does_not_hide_a_file_that_runs_already() {
     let lab = begun(Study::new("grid", 2));
     let (spec, tests) = Study::new("grid", 2).pipeline();
-    let mut spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
+    let mut spec = admit::pipeline(lab.state(), spec, &tests).unwrap().spec;
     for stage in &mut spec.stages {
         match &mut stage.work {
             StageWork::Sweep { spec } => spec.recipe.defaults_edition = Some(1),
@@ -260,7 +261,7 @@ fn the_settings_files_of_a_stored_evaluation_do_not_hide_a_file_that_runs_alread
     for (options, warns) in [("same", true), ("other", false)] {
         let (mut spec, tests) = lab.study.pipeline();
         add(&mut spec, "eval_options.json", options);
-        let spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
+        let spec = admit::pipeline(lab.state(), spec, &tests).unwrap().spec;
         assert_eq!(duplicate_warning(lab.state(), &spec).is_some(), warns, "{options}");
     }
 }
@@ -317,7 +318,7 @@ fn a_dry_run_promises_a_resume() {
     lab.stop(GroupKind::Pipeline, lab.run.0.clone());
     lab.finish();
     let (spec, tests) = lab.study.pipeline();
-    let parts = pipeline_with_tests(lab.state(), spec, &tests).unwrap().parts;
+    let parts = admit::pipeline(lab.state(), spec, &tests).unwrap().parts;
     let run = dry_run(lab.state(), &Liveness::default(), Vec::new(), parts, lab.now_ms());
     assert!(serde_json::to_string(&run).unwrap().contains("continues job 1"));
 }
@@ -337,7 +338,7 @@ fn a_template_must_evaluate_a_sweep() {
     for stage in [0, 1, 9] {
         let (spec, mut tests) = lab.study.pipeline();
         tests[0].templates[0].stage = stage;
-        let refusal = pipeline_with_tests(lab.state(), spec, &tests).unwrap_err().to_string();
+        let refusal = admit::pipeline(lab.state(), spec, &tests).unwrap_err().to_string();
         assert!(refusal.contains("`trials: all`"), "{refusal}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::admit::pipeline::pipeline_with_tests;
+use fleetune_scheduler::admit;
 use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::stage_status::stage_statuses;
 use fleetune_scheduler::state::pipeline_control::PipelineChange;
@@ -139,7 +139,7 @@ impl Lab {
     pub(super) fn submit_changed(&mut self, change: impl FnOnce(&mut PipelineSpec)) {
         let ((mut spec, tests), request) = (self.study.pipeline(), self.request());
         change(&mut spec);
-        let spec = Box::new(pipeline_with_tests(self.state(), spec, &tests).unwrap().spec);
+        let spec = Box::new(admit::pipeline(self.state(), spec, &tests).unwrap().spec);
         let command =
             Command::StartPipeline { request: request.clone(), spec, now_ms: self.now_ms() };
         let templates = (!tests.is_empty()).then_some(PipelineChange::Templates { request, tests });

@@ -98,7 +98,8 @@ fn users_see_one_running_job_on_all_its_gpus() {
     it.elect();
     let (state, liveness) = (&it.fleet.state, &it.fleet.liveness);
     for user in [None, Some("ann".to_owned())] {
-        let page = list::page(state, liveness, &JobFilter { user, ..JobFilter::default() });
+        let page =
+            list::page(state, liveness, &JobFilter { user, ..JobFilter::default() }, &|_| true);
         let jobs = Vec::from_iter(page.jobs.iter().map(|it| (it.id, it.phase, it.waiting.clone())));
         assert_eq!((jobs, page.total), (vec![(id, JobPhase::Running, None)], 1));
     }

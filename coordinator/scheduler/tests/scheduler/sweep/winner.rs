@@ -272,7 +272,7 @@ impl Lab {
         let mut compared = self.compared(name);
         follow_sweep(&mut compared, &shown);
         assert_eq!(
-            (compared.jobs[0].id, shown.trials[shown.ranked()[0]].job),
+            (compared.jobs[0].job().unwrap(), shown.trials[shown.ranked()[0]].job),
             (job, Some(job)),
             "{case}"
         );
@@ -463,7 +463,7 @@ fn a_comparison_without_the_sweep_ranks_a_stopped_trial_as_the_sweep_does() {
         let mut lab = Lab::new(0);
         lab.simulation.begin("{max_concurrent: 1, parameters: {r: [4, 8]}}");
         lab.run(&[(end, 1.0), (End::Finish, 2.0)]);
-        assert_eq!((lab.best("s"), lab.compared("s").jobs[0].id), (Some(best), best));
+        assert_eq!((lab.best("s"), lab.compared("s").jobs[0].job().unwrap()), (Some(best), best));
     }
 }
 

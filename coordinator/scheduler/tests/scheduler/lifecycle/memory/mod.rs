@@ -82,7 +82,7 @@ fn a_waiting_job_takes_at_most_5_kib_also_after_lists_and_a_snapshot() {
         enqueue(&mut state, count);
         _ = plan(&state, &liveness, Policy { lease_ms: LEASE_MS }, 1_000);
         _ = sweep::decide(&state, 1_000);
-        _ = list::page(&state, &liveness, &JobFilter::default());
+        _ = list::page(&state, &liveness, &JobFilter::default(), &|_| true);
         assert_eq!(state.jobs().flat_map(Job::files).count() as u64, 7 * count);
     });
     assert_eq!(state.queue().len() as u64, count);

@@ -36,8 +36,7 @@ fn a_servers_cache_leaves_room_for_the_owner() {
     let mut fleet = Fleet::of_one(offer);
     let target = fleet.target();
     let server = fleet.serve(&target);
-    let mut sizing = ServerSizing::default();
-    sizing.adapter_bytes = ByteSize(2 * GIB);
+    let sizing = ServerSizing { adapter_bytes: ByteSize(2 * GIB), ..ServerSizing::default() };
     assert_eq!(fleet.limits(server), sizing.on_gpu(&model(), ByteSize(total.0 - GIB)));
 }
 

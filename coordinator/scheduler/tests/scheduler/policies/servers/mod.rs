@@ -267,7 +267,7 @@ fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job()
     fleet.apply(Command::Cancel { job: server, now_ms: fleet.now_ms });
     assert_eq!(fleet.job(server).files().count(), 0);
     let own = JobFilter { own: true, ..JobFilter::default() };
-    assert_eq!(list::page(&fleet.state, &fleet.liveness, &own).jobs[0].id, target.job);
+    assert_eq!(list::page(&fleet.state, &fleet.liveness, &own, &|_| true).jobs[0].id, target.job);
     let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
     assert_eq!(read, fleet.state);
 }

@@ -36,7 +36,7 @@ fn text_scores_have_their_usual_name_in_any_spelling() {
     assert_eq!(rewards[1].text_score(), Some(&TextScore { measure, column: Some("Gold".into()) }));
     let measure = TextMeasure::Bleu { tokenize: Some("none") };
     assert_eq!(rewards[4].text_score(), Some(&TextScore { measure, column: None }));
-    assert!(rewards.iter().all(|it| it.is_builtin() && it.to_reward().is_none()));
+    assert!(rewards.iter().all(|it| it.is_builtin()));
 }
 
 #[test]
