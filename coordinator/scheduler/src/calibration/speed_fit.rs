@@ -2,6 +2,7 @@
 //! A fit is never stored or hashed, so any version may change it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use fleetune_shared::{GpuFamily, JobId};
@@ -9,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::card_speeds::CardSpeeds;
 use super::comparison::by_key;
-use super::timings::{CARDS_MAX, CardTimings, TimedCard, TimingChange, WeightedTiming};
+use super::timings::{
+    AttemptTiming, CARDS_MAX, CardTimings, TimedCard, TimingChange, WeightedTiming,
+};
 use super::work_costs::WorkCosts;
 use super::work_kind::WorkKind;
 
@@ -59,11 +62,17 @@ impl FittedTimings {
         self.fit = Arc::new(fit.into());
     }
 
-    pub(crate) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
+    pub(crate) fn apply(
+        &mut self,
+        card: u64,
+        family: GpuFamily,
+        change: TimingChange,
+        keeps_kinds: bool,
+    ) {
         if matches!(change, TimingChange::Timed(_)) {
             self.fit = Arc::default();
         }
-        self.stored.apply(card, family, change);
+        self.stored.apply(card, family, change, keeps_kinds);
     }
 }
 
@@ -81,33 +90,67 @@ impl SpeedFit {
         known: &[(u64, GpuFamily, f64)],
     ) -> Self {
         let cards = recent_cards(stored);
+        let part = FITTED_MAX / cards.len().max(1);
         let mut timings = Vec::new();
         for (position, (_, card)) in cards.iter().enumerate() {
             // Timings whose steps wait say little, and so must not age the others.
             let mut newer = [0, 0];
-            for (at, timing) in card.latest.iter().enumerate().take(FITTED_MAX / cards.len()) {
+            for (at, timing) in card.latest.iter().enumerate().take(part) {
                 // Each newer timing of the card, and each day before its newest, halves the weight.
                 let days = (card.latest[0].at_ms.abs_diff(timing.at_ms) / DAY_MS).min(16);
                 let newer = &mut newer[usize::from(timing.has_waiting_steps())];
                 let weight = 0.5_f64.powi(*newer + days as i32);
                 *newer += 1;
-                let work = work_of(timing.attempt.0);
-                timings.push(WeightedTiming {
-                    card: position,
-                    timing,
-                    weight,
-                    validation_factor: work.map(|it| it.validation.factor(card.family.device)),
-                    rewards: work.and_then(|it| it.rewards),
-                    is_repeat: card.latest[at + 1..].iter().any(|it| it.key == timing.key),
-                });
+                let is_repeat = card.latest[at + 1..].iter().any(|it| it.key == timing.key);
+                let single = single_timing(position, card, timing, work_of);
+                timings.push(WeightedTiming { weight, is_repeat, ..single });
             }
         }
         discount_short(&mut timings);
         let mut speeds = CardSpeeds::of(&cards, &timings, stored.changes);
         speeds.replace(known);
         let by_position: Vec<_> = cards.iter().map(|(id, _)| speeds.cards[id]).collect();
-        Self { costs: WorkCosts::of(timings, &by_position), speeds }
+        let earlier = of_other_kinds(&cards, part, &timings, work_of);
+        Self { costs: WorkCosts::of(timings, &earlier, &by_position), speeds }
     }
+}
+
+/// Returns a timing of the card at `position`, with full weight and as the first of its work.
+fn single_timing<'a>(
+    position: usize,
+    card: &TimedCard,
+    timing: &'a AttemptTiming,
+    work_of: WorkOf<'_>,
+) -> WeightedTiming<'a> {
+    let work = work_of(timing.attempt.0);
+    WeightedTiming {
+        card: position,
+        timing,
+        weight: 1.0,
+        validation_factor: work.map(|it| it.validation.factor(card.family.device)),
+        rewards: work.and_then(|it| it.rewards),
+        is_repeat: false,
+    }
+}
+
+/// Returns the newest timing of each kind of work that is not among the `fitted` ones, which are the
+/// first `part` of each card.
+fn of_other_kinds<'a>(
+    cards: &[(u64, &'a TimedCard)],
+    part: usize,
+    fitted: &[WeightedTiming<'_>],
+    work_of: WorkOf<'_>,
+) -> Vec<WeightedTiming<'a>> {
+    let mut kinds = BTreeSet::from_iter(fitted.iter().map(|it| it.timing.key.of_any_task()));
+    let mut others = Vec::new();
+    for (position, &(_, card)) in cards.iter().enumerate() {
+        let unfitted = card.latest.iter().skip(part).chain(&card.earlier_kinds);
+        let unknown = unfitted.filter(|it| !kinds.contains(&it.key.of_any_task()));
+        others.extend(unknown.map(|it| (position, card, it)));
+    }
+    others.sort_by_key(|(.., it)| Reverse(it.at_ms));
+    others.retain(|(.., it)| kinds.insert(it.key.of_any_task()));
+    others.into_iter().map(|(at, card, it)| single_timing(at, card, it, work_of)).collect()
 }
 
 /// Lowers the weight of short times beside longer runs of the same work: a run of one minute beside

@@ -12,6 +12,8 @@ pub(crate) const CARDS_MAX: usize = 1024;
 /// Maximum number of timings of a card, and of those with the same work.
 const TIMINGS_MAX: usize = 16;
 const SAME_WORK_MAX: usize = 4;
+/// Maximum number of further kinds of work, of which a card keeps one timing each.
+const KINDS_MAX: usize = 16;
 
 /// Time that an attempt has taken for some steps.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -102,6 +104,9 @@ pub(super) struct TimedCard {
     pub(super) change: u64,
     /// Newest first.
     pub(super) latest: Vec<AttemptTiming>,
+    /// The newest timing of each [kind](WorkKey::of_any_task) that `latest` has lost, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier_kinds: Vec<AttemptTiming>,
 }
 
 /// Attempts that last shared a card, even if some have ended.
@@ -136,7 +141,14 @@ impl CardTimings {
         self.cards.get(&card)?.latest.iter().find(|it| it.attempt == attempt)
     }
 
-    pub(super) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
+    /// Applies a change. Unless it `keeps_kinds`, a displaced timing is lost.
+    pub(super) fn apply(
+        &mut self,
+        card: u64,
+        family: GpuFamily,
+        change: TimingChange,
+        keeps_kinds: bool,
+    ) {
         match change {
             TimingChange::Shared(attempts) => {
                 self.shared.insert(card, Sharing { attempts, alone_since: None });
@@ -149,7 +161,9 @@ impl CardTimings {
                 self.changes += 1;
                 let card = self.cards.entry(card).or_default();
                 (card.family, card.change) = (family, self.changes);
-                card.add(timing);
+                if let Some(displaced) = card.add(timing).filter(|_| keeps_kinds) {
+                    card.keep_kind(displaced);
+                }
             }
         }
         trim(&mut self.cards, |it| it.change);
@@ -168,7 +182,8 @@ fn trim<V: Clone, K: Ord>(cards: &mut OrdMap<u64, V>, order: impl Fn(&V) -> K) {
 }
 
 impl TimedCard {
-    fn add(&mut self, new: AttemptTiming) {
+    /// Adds a timing, and returns the oldest if there is no room for it any more.
+    fn add(&mut self, new: AttemptTiming) -> Option<AttemptTiming> {
         let mut alike = 1;
         self.latest.retain(|old| {
             if (old.key, old.others == 0) != (new.key, new.others == 0) {
@@ -178,7 +193,18 @@ impl TimedCard {
             old.attempt != new.attempt && alike <= SAME_WORK_MAX
         });
         self.latest.insert(0, new);
+        self.earlier_kinds.retain(|old| old.key.of_any_task() != new.key.of_any_task());
+        let displaced = self.latest.get(TIMINGS_MAX).copied();
         self.latest.truncate(TIMINGS_MAX);
+        displaced
+    }
+
+    /// Keeps a displaced timing if it was the last of its kind.
+    fn keep_kind(&mut self, displaced: AttemptTiming) {
+        if self.latest.iter().all(|it| it.key.of_any_task() != displaced.key.of_any_task()) {
+            self.earlier_kinds.insert(0, displaced);
+            self.earlier_kinds.truncate(KINDS_MAX);
+        }
     }
 }
 
@@ -192,7 +218,7 @@ mod tests {
         timings.cards.insert(0, TimedCard::default());
         for card in 1..=1_030 {
             let attempts = vec![(JobId(card), Attempt(1))];
-            timings.apply(card, GpuFamily::default(), TimingChange::Shared(attempts));
+            timings.apply(card, GpuFamily::default(), TimingChange::Shared(attempts), true);
         }
         assert_eq!((timings.cards.len(), timings.changes), (1, 0));
         assert!(timings.shared.keys().copied().eq(7..=1_030));

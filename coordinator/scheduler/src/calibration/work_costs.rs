@@ -53,10 +53,17 @@ pub(crate) struct WorkCosts {
 }
 
 impl WorkCosts {
-    /// Fits the costs to timings, whose cards have these `speeds`.
-    pub(super) fn of(mut timings: Vec<WeightedTiming<'_>>, speeds: &[FittedSpeed]) -> Self {
+    /// Fits the costs to timings, whose cards have these `speeds`. The `earlier` timings are of other
+    /// kinds of work, and count only for their own.
+    pub(super) fn of<'a>(
+        mut timings: Vec<WeightedTiming<'a>>,
+        earlier: &[WeightedTiming<'a>],
+        speeds: &[FittedSpeed],
+    ) -> Self {
         let costs_by = |key_of: fn(WorkKey) -> WorkKey| {
-            let works = by_key(timings.iter().map(|it| (key_of(it.timing.key), *it))).into_iter();
+            let works =
+                by_key(timings.iter().chain(earlier).map(|it| (key_of(it.timing.key), *it)))
+                    .into_iter();
             BTreeMap::from_iter(
                 works.filter_map(|(key, own)| Some((key, FittedCost::of(own, speeds)?))),
             )

@@ -505,6 +505,32 @@ fn timings_are_bounded_and_survive_the_log_and_a_snapshot() {
 }
 
 #[test]
+fn a_kind_of_work_keeps_its_cost_unless_a_release_logged_its_loss() {
+    let grpo = || work("task: grpo\nrewards: [{expression: '1', name: one}]");
+    let mut fleet = fleet(&[("a", 10.0)]);
+    let mut released = fleet.state.clone();
+    fleet.log = Some(Vec::new());
+    run(&mut fleet, "a", grpo(), 1_000);
+    for data in 0..20 {
+        run(&mut fleet, "a", with_file(InputRole::Data, data), 100);
+    }
+    for entry in fleet.log.take().unwrap() {
+        let mut entry = json!(entry);
+        if let Some(decided) = entry.get_mut("consequences") {
+            decided.as_object_mut().unwrap().shift_remove("keeps_kinds");
+        }
+        released.apply_entry(read_entry(entry.to_string().as_bytes()).unwrap()).reply.unwrap();
+    }
+    assert!(!json!(released).to_string().contains("earlier_kinds"));
+    assert_eq!(serde_json::from_value::<State>(json!(fleet.state)).unwrap(), fleet.state);
+    assert_eq!(expected_ms(&mut fleet, "a", grpo()), Some(1_000_000));
+    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));
+    run(&mut fleet, "a", grpo(), 500);
+    assert_eq!(expected_ms(&mut fleet, "a", grpo()), Some(500_000));
+    assert!(!json!(fleet.state).to_string().contains("earlier_kinds"));
+}
+
+#[test]
 fn the_average_speeds_of_a_release_are_dropped() {
     let mut fleet = fleet(&[("a", 10.0)]);
     let job = begin(&mut fleet, "a", work(""));

@@ -96,6 +96,9 @@ pub(in crate::state) struct Consequences {
     /// Key and model of the card, and the change of its timings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) timing: Option<Box<(u64, GpuFamily, TimingChange)>>,
+    /// Whether that card keeps a timing of each kind of work. Earlier leaders kept only the latest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::state) keeps_kinds: bool,
     /// Hash of the work in the lineage of a result.
     pub(in crate::state) work_hash: Option<BlobHash>,
     /// Next stage after the attempt ran out of memory.
@@ -256,6 +259,7 @@ impl State {
             sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
             images: job.spec.estimate_key().and_then(|key| key.images),
             timing: None,
+            keeps_kinds: false,
             work_hash: has_finished.then(|| job.work_hash()),
             oom_retry: self.after_out_of_memory(job, report, estimator),
             retry_after_ms: retry_after_ms(job.machine_failures + 1, served_ms)

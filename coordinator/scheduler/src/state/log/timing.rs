@@ -21,6 +21,7 @@ pub fn with_timing(state: &State, mut entry: Entry, rates: &StepRates) -> Entry 
         && let Some((job, agent)) = state.job(*job).zip(state.agent(agent))
     {
         let change = state.timing_change(job, agent, report, rates, *now_ms);
+        decided.keeps_kinds = matches!(change, Some(TimingChange::Timed(_)));
         decided.timing = change.map(|it| Box::new((state.card_key(agent), agent.family, it)));
     }
     entry
@@ -36,7 +37,7 @@ impl State {
             Some((self.card_key(agent), agent.family, timing))
         });
         if let Some((card, family, timing)) = found {
-            self.timings.apply(card, family, TimingChange::Timed(timing));
+            self.timings.apply(card, family, TimingChange::Timed(timing), true);
         }
     }
 

@@ -143,7 +143,7 @@ impl State {
             self.corrections.record_job(key, decided.images, sample);
         }
         if let Some((card, family, change)) = decided.timing.as_deref() {
-            self.timings.apply(*card, *family, change.clone());
+            self.timings.apply(*card, *family, change.clone(), decided.keeps_kinds);
         }
         let mut effects = vec![Effect::JobChanged(id)];
         let here = self.agents.get_mut(agent);
