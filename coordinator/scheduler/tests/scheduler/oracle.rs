@@ -1,10 +1,11 @@
 //! Comparison of the planner with a simple implementation of the same rules without indexes, on
-//! random fleets. They have no timings, so no job is backfilled by its duration.
+//! random fleets. Only a fleet of one GPU is timed, because the speeds of cards are not modelled here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scenario::{Fleet, LEASE_MS, artifact, asks, gpu, name, of, offer};
+use crate::speed::measure;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{Agent, Avoid, Command, Job, Phase, State, effective_priority};
 use fleetune_shared::{
@@ -21,6 +22,8 @@ struct GpuCapacity<'a> {
     slots_later: u32,
     slots_max: u32,
     held: bool,
+    /// Expected start of the first job that waits for it.
+    start_ms: Option<u64>,
     words: BTreeSet<String>,
 }
 
@@ -91,7 +94,8 @@ fn start_ms(
     None
 }
 
-fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
+/// Returns the commands of a round. `unit_ms` is the time for a unit of work in a timed fleet.
+fn assignments(fleet: &Fleet, unit_ms: Option<f64>, now_ms: u64) -> Vec<Command> {
     let state = &fleet.state;
     let mut capacities: Vec<_> = state
         .agents()
@@ -113,6 +117,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
                 slots_later: slots,
                 slots_max: slots,
                 held: false,
+                start_ms: None,
                 words: held.iter().filter_map(|j| word(j)).collect(),
             }
         })
@@ -142,17 +147,25 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             continue;
         }
         let avoided = avoided(state, &capacities, job, now_ms);
+        // Whether the job must end before a waiting one starts; `None` if the GPU does not take it.
         let takes = |capacity: &GpuCapacity<'_>| {
-            need(state, capacity, job).is_some_and(|n| n <= capacity.now.min(capacity.later))
-                && capacity.slots_now > 0
-                && capacity.slots_later > 0
-                && word(job).is_none_or(|w| !capacity.words.contains(&w))
+            let bytes = need(state, capacity, job)
+                .filter(|n| *n <= capacity.now && capacity.slots_now > 0)?;
+            if word(job).is_some_and(|w| capacity.words.contains(&w)) {
+                return None;
+            }
+            if bytes <= capacity.later && capacity.slots_later > 0 {
+                return Some(false);
+            }
+            let work = job.spec.common().work_max()?.checked_next_power_of_two()?;
+            let ends_ms = now_ms + (work as f64 * unit_ms?) as u64;
+            (ends_ms <= capacity.start_ms?).then_some(true)
         };
         let keeps = |capacity: &GpuCapacity<'_>| {
             job.spec.base().is_some_and(|base| capacity.agent.offer.blobs_cached.contains(&base))
         };
-        let takers =
-            (0..capacities.len()).filter(|i| !avoided.contains(i) && takes(&capacities[*i]));
+        let takers = (0..capacities.len())
+            .filter(|i| !avoided.contains(i) && takes(&capacities[*i]).is_some());
         let best = takers.min_by_key(|i| {
             let capacity = &capacities[*i];
             let shared = capacity.slots_now < capacity.slots_max;
@@ -160,13 +173,16 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             (shared, tier, !keeps(capacity), capacity.now, *i)
         });
         if let Some(at) = best {
+            let is_backfilled = takes(&capacities[at]).unwrap();
             let bytes = need(state, &capacities[at], job).unwrap();
             let capacity = &mut capacities[at];
             capacity.now -= bytes;
             capacity.slots_now -= 1;
-            placed.push((commands.len(), job, at));
-            capacity.later -= bytes;
-            capacity.slots_later -= 1;
+            if !is_backfilled {
+                placed.push((commands.len(), job, at));
+                capacity.later -= bytes;
+                capacity.slots_later -= 1;
+            }
             capacity.words.extend(word(job));
             holders.push(&job.spec.user);
             *given.entry(&job.spec.user).or_default() += (bytes >> 20).max(1) * 3600;
@@ -197,11 +213,14 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
                 )
             });
         let Some(at) = held else { continue };
+        let start = start(at);
         let bytes = need(state, &capacities[at], job).unwrap();
         let capacity = &mut capacities[at];
         capacity.later -= bytes;
         capacity.slots_later -= 1;
-        capacity.held = true;
+        if !capacity.held {
+            (capacity.held, capacity.start_ms) = (true, start);
+        }
         holds += 1;
         holders.push(&job.spec.user);
         commands.extend(preemptions(state, &capacities, job, now_ms, &mut asked, &mut searches));
@@ -221,8 +240,8 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Returns the GPU to which a placed job changes. These fleets have no timings, so only the number
-/// of jobs makes one GPU faster than another.
+/// Returns the GPU to which a placed job changes. Fleets of several GPUs have no timings, so
+/// only the number of jobs makes one GPU faster than another.
 fn less_crowded(
     state: &State,
     capacities: &[GpuCapacity<'_>],
@@ -448,13 +467,35 @@ fn compare_after_each(events: &[Event]) -> Result<(), TestCaseError> {
     for (number, agent) in AGENTS.iter().enumerate().take(3) {
         fleet.join_with(agent, offered(number as u8), &[]);
     }
+    compare_on(&mut fleet, None, events)
+}
+
+/// Does the same on one timed GPU, and returns its fleet.
+fn compare_with_durations(events: &[Event]) -> Result<Fleet, TestCaseError> {
+    const TIMED_MS: u64 = 30_000;
+    let mut fleet = Fleet::new();
+    let timed = asks(1.0, "max_steps: 10\nper_device_train_batch_size: 1");
+    fleet.join_with("a", offered(3), &[]);
+    measure(&mut fleet, &["a"], &timed, TIMED_MS);
+    let unit_ms = TIMED_MS as f64 / timed.work_max().unwrap() as f64;
+    let mut events = events.to_vec();
+    events.retain(|it| !matches!(it, Event::Offer { .. } | Event::Vanish(_)));
+    compare_on(&mut fleet, Some(unit_ms), &events)?;
+    Ok(fleet)
+}
+
+fn compare_on(
+    fleet: &mut Fleet,
+    unit_ms: Option<f64>,
+    events: &[Event],
+) -> Result<(), TestCaseError> {
     for event in events {
-        play(&mut fleet, event);
+        play(fleet, event);
         let found =
             plan(&fleet.state, &fleet.liveness, Policy { lease_ms: LEASE_MS }, fleet.now_ms);
         let found: Vec<_> =
             found.into_iter().filter(|c| !matches!(c, Command::AgentLost { .. })).collect();
-        prop_assert_eq!(&found, &assignments(&fleet, fleet.now_ms), "after {:?}", event);
+        prop_assert_eq!(&found, &assignments(fleet, unit_ms, fleet.now_ms), "after {:?}", event);
         // Derived indexes do not depend on the history of the state.
         let bytes = serde_json::to_vec(&fleet.state).unwrap();
         prop_assert_eq!(&serde_json::from_slice::<State>(&bytes).unwrap(), &fleet.state);
@@ -485,11 +526,20 @@ fn no_job_is_preempted_from_a_gpu_that_would_stay_full() {
     .unwrap();
 }
 
+#[test]
+fn only_a_job_that_ends_in_time_passes_a_waiting_one() {
+    let submit = |gib, keys| Event::Submit { gib, user: 0, priority: 0, keys };
+    let events = [submit(10, 4), submit(17, 4), submit(5, 4), submit(5, 3)];
+    let fleet = compare_with_durations(&events).unwrap();
+    assert_eq!([2, 3, 4, 5].map(|id| fleet.place(JobId(id)).is_some()), [true, false, false, true]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
     #[ignore = "slow"]
     fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
         compare_after_each(&events)?;
+        compare_with_durations(&events)?;
     }
 }
