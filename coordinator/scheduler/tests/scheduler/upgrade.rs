@@ -33,13 +33,12 @@ fn stored(commit: &str) -> StoredLog {
 }
 
 /// Returns a state without the stored replies to retries, and without the fields that the release
-/// did not have or predicted from its average speeds. Release 7ebb097 worded its own messages differently.
+/// did not have. Release 7ebb097 worded its own messages differently.
 fn comparable(release: Release, state: &State) -> Value {
     let mut state = with_whole_jobs(state);
     for key in ["requests", "next_answer", "fenced"] {
         state[key].take();
     }
-    clear(&mut state["jobs"], "ends_ms");
     if release == Release::First {
         for job in state["jobs"].as_object_mut().unwrap().values_mut() {
             job.pointer_mut("/failure/message").map(Value::take);
@@ -92,6 +91,7 @@ fn assert_replays(release: Release, commit: &str) -> State {
     assert!(!expected.corrections().is_empty());
     let mut kept: Value = serde_json::from_slice(end).unwrap();
     clear(&mut kept, "speeds");
+    clear(&mut kept["jobs"], "ends_ms");
     clear(&mut kept["agents"], "speed");
     assert_numbers_kept(&kept, &with_whole_jobs(&expected));
     expected

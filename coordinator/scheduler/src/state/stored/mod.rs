@@ -24,7 +24,7 @@ pub(super) use register_stage::{StoredRegisterStage, add_register_stages};
 pub use sweeps::listed_sweep;
 
 use super::queue::admission;
-use super::{Command, Entry, Ledger, State};
+use super::{Command, Entry, Ledger, Phase, State};
 
 /// Error for a snapshot or an entry that its release cannot have written.
 #[derive(Debug, Error)]
@@ -66,12 +66,20 @@ pub fn replay<'a>(
     Ok(with_stored_times(state))
 }
 
-/// Counts only the time on GPUs of the attempts that the release had stored, so that it does not
-/// matter when the release took its last snapshot.
+/// Counts only the time on GPUs of the attempts that the release had stored, and drops the ends that it
+/// predicted, so that it does not matter when the release took its last snapshot.
 fn with_stored_times(mut state: State) -> State {
     let longer = state.jobs().filter(|job| job.gpu_ms_unrecorded > 0);
     for id in longer.map(|job| job.id).collect::<Vec<_>>() {
         state.change(id, |job| job.gpu_ms_unrecorded = 0);
+    }
+    let predicted = state.jobs().filter(|job| job.lease().is_some_and(|it| it.ends_ms.is_some()));
+    for id in predicted.map(|job| job.id).collect::<Vec<_>>() {
+        state.change(id, |job| {
+            if let Phase::Assigned(lease) | Phase::Running(lease) = &mut job.phase {
+                lease.ends_ms = None;
+            }
+        });
     }
     state.ledger = Ledger::of(state.jobs());
     state
