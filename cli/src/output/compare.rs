@@ -90,13 +90,12 @@ impl Show for ComparisonReport<'_> {
 
     fn json(&self) -> Value {
         let Self { comparison, study } = *self;
-        let is_ranked =
-            !comparison.has_versions || comparison.jobs.iter().any(|row| !row.metrics.is_empty());
+        let is_ranked = !comparison.metrics.is_empty();
         to_json(&ComparisonJson {
             metric: is_ranked.then_some(comparison.metric.as_str()),
             goal: is_ranked.then_some(comparison.goal),
             keys: &comparison.keys,
-            metrics: if is_ranked { comparison.metrics.as_slice() } else { &[] },
+            metrics: &comparison.metrics,
             jobs: comparison.jobs.iter().filter(|row| row.job().is_some()).collect(),
             groups: &comparison.groups,
             study,
@@ -309,8 +308,9 @@ fn direction(metric: &str, goal: SweepGoal) -> String {
 
 fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
     let Comparison { metrics, jobs, groups, keys, has_versions, .. } = comparison;
-    let mut notes = vec![direction(&comparison.metric, comparison.goal)];
+    let mut notes = Vec::new();
     let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
+    note(!metrics.is_empty(), &direction(&comparison.metric, comparison.goal));
     note(
         !has_versions && jobs.len() > 1 && keys.is_empty(),
         "the recipes and their files do not differ in anything that has an effect",
@@ -490,6 +490,21 @@ mod tests {
         let first =
             json!({"reference": "model:m@3", "aliases": [], "from": "tone", "scores": scores});
         assert_eq!((&found["models"][0], &found["jobs"][0]["id"]), (&first, &json!(1)));
+    }
+
+    #[test]
+    fn the_metrics_and_not_the_shown_rows_tell_whether_versions_are_ranked() {
+        let mut comparison = comparison(&json!({}));
+        comparison.has_versions = true;
+        comparison.jobs.iter_mut().for_each(|row| row.metrics.clear());
+        for metric in [json!("eval_loss"), Value::Null] {
+            let study = &Study::of(&comparison, &[], &[]);
+            let report = ComparisonReport { comparison: &comparison, study };
+            let text = report.table(Style::PLAIN).to_lowercase();
+            assert_eq!(report.json()["metric"], metric);
+            assert_eq!(text.contains("eval_loss"), metric.is_string(), "{text}");
+            comparison.metrics.clear();
+        }
     }
 
     #[test]

@@ -7,17 +7,20 @@ use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::Summary;
 use fleetune_analysis::{Answers, Page};
 use fleetune_estimate::{Rollout, Sizer};
+use fleetune_scheduler::compare::Comparison;
+use fleetune_scheduler::compare::study::Study;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{ByteSize, Device, LimitsView, ModelSpec, Recipe, UserLimits};
 use serde_json::{Value, from_value, json};
 
 use super::{rewards, views};
 use crate::output::json_sections::{
-    AGENT_HISTORY, AGENTS, ANALYSIS, BOOKINGS, DETAILS, ESTIMATES, JOBS, LIMITS, REMOVALS, SWEEPS,
+    AGENT_HISTORY, AGENTS, ANALYSIS, BOOKINGS, COMPARISONS, DETAILS, ESTIMATES, JOBS, LIMITS,
+    REMOVALS, SWEEPS,
 };
 use crate::output::{
-    AgentList, ErrorAnalysis, EstimateReport, JobCard, JobHistory, LimitList, Section, Show,
-    job_line,
+    AgentList, ComparisonReport, ErrorAnalysis, EstimateReport, JobCard, JobHistory, LimitList,
+    Section, Show, job_line,
 };
 
 /// Returns the keys that a section describes, with the objects that hold them.
@@ -151,6 +154,25 @@ fn sweeps() {
     sweep.sweep.stopped_trials = from_value(json!([{"job": 1, "seen": 0.5}])).unwrap();
     sweep.sweep.tie_break = Some("tied".into());
     assert_describes(&[SWEEPS], &sweep.json());
+}
+
+#[test]
+fn comparisons() {
+    let job = json!({"id": 1, "name": "", "user": "", "phase": "succeeded", "status": "",
+        "complete": true, "gpu_hours": 1.0, "values": {},
+        "metrics": {"eval_loss": {"value": 1.0, "step": 1}}});
+    let group = json!({"values": {}, "jobs": [], "left_out": [],
+        "metrics": {"eval_loss": {"n": 2, "mean": 1.0, "std": 0.1}}});
+    let comparison = json!({"metric": "eval_loss", "goal": "minimize", "keys": [], "warnings": [],
+        "metrics": [{"name": "eval_loss", "goal": "minimize", "source": "held_out"}],
+        "jobs": [job], "groups": [group, group]});
+    let of_jobs = from_value::<Comparison>(comparison).unwrap();
+    let mut study = Study::of(&of_jobs, &[], &[]);
+    let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}, "marks": [""]});
+    study.baselines.push(from_value(baseline).unwrap());
+    let sample = |comparison: &Comparison| ComparisonReport { comparison, study: &study }.json();
+    assert_describes(&COMPARISONS[..1], &sample(&of_jobs));
+    assert_describes(COMPARISONS, &sample(&Comparison { has_versions: true, ..of_jobs }));
 }
 
 #[test]

@@ -34,6 +34,7 @@ pub struct Scored {
 type DataNames = BTreeMap<String, String>;
 
 /// Compares versions, and jobs beside them. `known` are metrics whose direction the recipe of a job states.
+/// Without any score, the comparison has no metrics and is not ranked.
 ///
 /// # Errors
 /// If `order` names a column that the comparison lacks.
@@ -49,6 +50,7 @@ pub fn compare_scored(
         Some(name) => order::named(&metrics, name)?.clone(),
         None => usual_ranking(all, &jobs, &metrics),
     };
+    let has_scores = !metrics.is_empty();
     metrics.retain(|metric| *metric != ranking);
     metrics.insert(0, ranking.clone());
     let mut comparison = Comparison {
@@ -64,6 +66,9 @@ pub fn compare_scored(
     // The name of a version is its reference, by which `job` sorts.
     let sort = order.sort.as_deref().map(|column| if column == "name" { "job" } else { column });
     order::sort(&mut comparison, &[], sort)?;
+    if !has_scores {
+        comparison.metrics.clear();
+    }
     comparison.warnings.extend(ranking_warning(&comparison.jobs, &ranking));
     comparison.warnings.extend(no_ranking_warning(&ranking));
     comparison.warnings.extend(condition_warnings(all, &names));
@@ -287,6 +292,15 @@ mod tests {
         let expected = "reference,aliases,from,eval_loss,eval_loss_step,eval_loss_best,\
                         eval_loss_best_step,tags,note\r\nmodel:m@1,,job:1,0.5,,,,,\r\n";
         assert_eq!(String::from_utf8(to_csv(&found).unwrap()).unwrap(), expected);
+    }
+
+    #[test]
+    fn versions_without_any_score_have_no_column() {
+        let mut unscored = version(1, 0.5, &[]);
+        unscored.row.metrics.clear();
+        let (_, found) = compared(std::slice::from_ref(&unscored), None);
+        assert!(found.metrics.is_empty() && found.warnings[0].starts_with("none of these"));
+        assert_eq!(compared(&[unscored, version(2, 0.5, &[])], None).1.metrics.len(), 1);
     }
 
     #[test]
