@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::group_query::GroupQuery;
 use crate::Failure;
-use crate::output::{JobList, Mode, Output, Show, SweepList, SweepTable, add_details, job_line};
+use crate::output::{JobList, Mode, Output, SweepList, SweepTable, job_json};
 
 /// Most warnings of the sandbox that are shown. A Python file can print such lines itself.
 const SANDBOX_WARNINGS_MAX: usize = 50;
@@ -27,7 +27,8 @@ pub(crate) async fn show_jobs(
     if output.mode != Mode::Json {
         return output.show(&JobList::new(jobs));
     }
-    output.json_list(detailed(client, jobs.iter().collect()).await?)
+    let details = readable(client, jobs.iter().map(|job| job.id).collect()).await?;
+    output.json_list(jobs.iter().map(|job| job_json(job, details.get(&job.id))))
 }
 
 /// Does the same for jobs whose whole views the command has, such as the replies to changes.
@@ -145,19 +146,8 @@ pub(crate) async fn sandbox_warnings(
 
 /// Returns the JSON of a sweep with its jobs.
 pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Value, Failure> {
-    let mut json = sweep.json();
-    let mut jobs: Vec<_> = sweep.jobs().collect();
-    crate::stored::sort_listed_jobs(&sweep.sweep, &mut jobs);
-    let jobs: Vec<Value> = detailed(client, jobs).await?.collect();
-    // Only a job's recipe tells a text of digits from a number.
-    for trial in json["trials"].as_array_mut().into_iter().flatten() {
-        let job = jobs.iter().find(|job| job["id"] == trial["job"]);
-        if let Some(values) = job.and_then(|job| job.get("sweep_values")) {
-            trial["typed_values"] = values.clone();
-        }
-    }
-    json["jobs"] = jobs.into();
-    Ok(json)
+    let details = readable(client, sweep.jobs().map(|job| job.id).collect()).await?;
+    Ok(sweep.detailed_json(&details))
 }
 
 /// Returns the line that a job has in lists; `None` if it was removed.
@@ -167,21 +157,7 @@ pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobS
     Ok(page.jobs.into_iter().find(|job| job.id == id))
 }
 
-async fn detailed(
-    client: &Client,
-    jobs: Vec<&JobSummary>,
-) -> Result<impl Iterator<Item = Value>, Failure> {
-    let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-    let details = client.readable_jobs(&ids).await?;
-    let details: BTreeMap<JobId, JobView> = details.into_iter().map(|job| (job.id, job)).collect();
-    Ok(jobs.into_iter().map(move |job| job_json(job, details.get(&job.id))))
-}
-
-/// Returns the JSON of a listed job, with its details if the user may read them.
-fn job_json(job: &JobSummary, details: Option<&JobView>) -> Value {
-    let mut line = job_line(job);
-    if let Some(details) = details {
-        add_details(&mut line, details);
-    }
-    line
+/// Returns the details of those jobs that the user may read.
+async fn readable(client: &Client, ids: Vec<JobId>) -> Result<BTreeMap<JobId, JobView>, Failure> {
+    Ok(client.readable_jobs(&ids).await?.into_iter().map(|job| (job.id, job)).collect())
 }

@@ -197,36 +197,10 @@ impl Show for AgentList<'_> {
     }
 }
 
-/// Keys that the JSON of a changed agent leaves out.
-const LISTED_ONLY_KEYS: [&str; 5] =
-    ["temporary", "booking", "relative_speed", "host_link", "needed_upgrade"];
-
-/// Agents after a change.
-pub(crate) struct ChangedAgents(pub(crate) Vec<AgentView>);
-
-impl Show for ChangedAgents {
-    fn table(&self, style: Style) -> String {
-        AgentList::new(&self.0).table(style)
-    }
-
-    fn json(&self) -> Value {
-        let mut list = AgentList::new(&self.0).json();
-        for agent in list.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-            agent.retain(|key, _| !LISTED_ONLY_KEYS.contains(&key.as_str()));
-        }
-        list
-    }
-
-    fn quiet(&self) -> String {
-        AgentList::new(&self.0).quiet()
-    }
-}
-
 pub(crate) const AGENTS: Section = Section::of::<AgentJson<'_>>("## Agents");
 
-/// `agent list` prints a list of objects with these keys. `agent drain`, `agent pause` and
-/// `agent resume` leave out `temporary`, `booking`, `relative_speed`, `host_link` and
-/// `needed_upgrade`.
+/// `agent list`, `agent drain`, `agent pause` and `agent resume` print a list of objects with these
+/// keys.
 #[derive(Serialize, JsonSchema)]
 struct AgentJson<'a> {
     #[serde(flatten)]
@@ -294,12 +268,5 @@ mod tests {
         let line = format!("\nhost memory: {name} (bus 3.2 GB/s, locks at most 1.00 GiB)");
         assert!(table.ends_with(&line), "{table}");
         assert_eq!(list.json()[1]["host_link"], link);
-    }
-
-    #[test]
-    fn a_changed_agent_lacks_the_keys_of_lists() {
-        let list = ChangedAgents(views::agents()).json();
-        let stated = ["draining", "temporary", "booking"].map(|key| list[0].get(key).is_some());
-        assert_eq!(stated, [true, false, false]);
     }
 }

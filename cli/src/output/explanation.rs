@@ -166,11 +166,7 @@ impl Show for ExplanationReport<'_> {
     }
 
     fn json(&self) -> Value {
-        to_json(&ExplanationJson {
-            explanation: self.explanation,
-            placed_on: self.placed_on.first().copied(),
-            vram_bytes_needed: self.explanation.estimate.total().0,
-        })
+        to_json(&ExplanationJson::of(self.explanation, self.placed_on.first().copied()))
     }
 
     fn quiet(&self) -> String {
@@ -202,12 +198,11 @@ impl Refusals<'_> {
     }
 
     pub(crate) fn json(&self) -> Value {
-        let one = |(name, why): &(String, Explanation)| {
-            let mut value = ExplanationReport::new(why, None).json();
-            value["name"] = to_json(name);
-            value
-        };
-        self.0.iter().map(one).collect()
+        let all = self
+            .0
+            .iter()
+            .map(|(name, why)| RefusalJson { why: ExplanationJson::of(why, None), name });
+        to_json(&Vec::from_iter(all))
     }
 }
 
@@ -222,6 +217,20 @@ struct ExplanationJson<'a> {
     placed_on: Option<&'a AgentName>,
     /// The sum of the parts of `estimate`.
     vram_bytes_needed: u64,
+}
+
+impl<'a> ExplanationJson<'a> {
+    fn of(explanation: &'a Explanation, placed_on: Option<&'a AgentName>) -> Self {
+        Self { explanation, placed_on, vram_bytes_needed: explanation.estimate.total().0 }
+    }
+}
+
+/// Explanation of a refused job, with that job's name.
+#[derive(Serialize)]
+struct RefusalJson<'a> {
+    #[serde(flatten)]
+    why: ExplanationJson<'a>,
+    name: &'a str,
 }
 
 #[cfg(test)]
@@ -240,6 +249,13 @@ mod tests {
         let report = ExplanationReport::new(&why, agents);
         assert_eq!(report.numbers(Style::PLAIN).matches("has it").count(), 2);
         assert_eq!(report.json()["placed_on"], json!(agents[1]), "the first by name");
+    }
+
+    #[test]
+    fn a_refusal_is_an_explanation_with_a_name() {
+        let mut expected = ExplanationReport::new(&explanation(), None).json();
+        expected["name"] = json!("tone");
+        assert_eq!(Refusals(&[("tone".into(), explanation())]).json(), json!([expected]));
     }
 
     #[test]

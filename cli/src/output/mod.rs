@@ -78,7 +78,7 @@ pub(crate) use adapter::AdapterCard;
 pub(crate) use adapter::AdapterList;
 pub(crate) use adapter::names_vision;
 pub(crate) use agent_history::{AgentCard, AgentHours};
-pub(crate) use agents::{AgentList, ChangedAgents, unavailable_reason};
+pub(crate) use agents::{AgentList, unavailable_reason};
 pub(crate) use analysis::ErrorAnalysis;
 pub(crate) use answers::{Answer, Answers};
 pub(crate) use bar::{Bars, bar};
@@ -95,7 +95,7 @@ pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{
-    JobCard, JobHistory, add_details, first_answer, first_samples, local_run_card, shown_recipe,
+    JobCard, JobHistory, first_answer, first_samples, job_json, local_run_card, shown_recipe,
 };
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use job_line::job_line;

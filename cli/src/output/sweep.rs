@@ -9,19 +9,20 @@ use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::seed_mean::TrialGroup;
 use fleetune_shared::sweep_control::TrialGap;
 use fleetune_shared::sweep_view::{SweepSummary, TrialCounts};
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::job::json::sweep_values;
 use super::phase::{ending_colour, phase_field};
 use super::table::{Field, Rendered};
 use super::text::wrapped_around_commands;
 use super::time::{end_line, expected_end, now_ms};
 use super::{
-    Colour, Section, Show, Style, Table, Verbosity, job_line, jobs, placement, quantity,
-    sanitize_line, seconds, to_json, typed_value,
+    Colour, Section, Show, Style, Table, Verbosity, job_json, jobs, placement, quantity,
+    sanitize_line, seconds, shown_recipe, to_json, typed_value,
 };
 
 /// Most trials of an ended sweep that a terminal lists without `--verbose`.
@@ -324,6 +325,32 @@ fn failure_remark(job: &JobSummary) -> Option<String> {
 }
 
 impl SweepTable {
+    /// Returns the JSON with the `details` of those jobs that the user may read.
+    pub(crate) fn detailed_json(&self, details: &BTreeMap<JobId, JobView>) -> Value {
+        let sweep = &self.sweep;
+        let trials = sweep.trials.iter().map(|trial| {
+            let typed_values = match trial.job.and_then(|id| details.get(&id)) {
+                Some(job) => sweep_values(job, &shown_recipe(job)),
+                None => trial
+                    .values
+                    .iter()
+                    .map(|(key, text)| (key, typed_value(text, &Value::Null)))
+                    .collect(),
+            };
+            TrialJson { trial, typed_values }
+        });
+        let mut jobs = Vec::from_iter(self.jobs());
+        crate::stored::sort_listed_jobs(sweep, &mut jobs);
+        to_json(&SweepJson {
+            sweep,
+            status: sweep.status().word,
+            trials: trials.collect(),
+            best: sweep.best().and_then(|best| best.job),
+            seed_groups: sweep.mean_over_seeds.map(|_| sweep.seed_groups_json()),
+            jobs: jobs.into_iter().map(|job| job_json(job, details.get(&job.id))).collect(),
+        })
+    }
+
     fn wrapped_summary(&self, verbosity: Verbosity, style: Style) -> String {
         let width = style.columns();
         let summary = self.summary(verbosity);
@@ -417,20 +444,7 @@ impl Show for SweepTable {
     }
 
     fn json(&self) -> Value {
-        let sweep = &self.sweep;
-        let trials = sweep.trials.iter().map(|trial| {
-            let typed =
-                trial.values.iter().map(|(key, text)| (key, typed_value(text, &Value::Null)));
-            TrialJson { trial, typed_values: typed.collect() }
-        });
-        to_json(&SweepJson {
-            sweep,
-            status: sweep.status().word,
-            trials: trials.collect(),
-            best: sweep.best().and_then(|best| best.job),
-            seed_groups: sweep.mean_over_seeds.map(|_| sweep.seed_groups_json()),
-            jobs: self.jobs.values().map(job_line).collect(),
-        })
+        self.detailed_json(&BTreeMap::new())
     }
 
     fn quiet(&self) -> String {
@@ -567,6 +581,18 @@ mod tests {
         assert!(words.contains(&"succeeded"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         assert!(text.contains("LR=learning_rate"), "{text}");
+    }
+
+    #[test]
+    fn the_recipe_of_a_readable_job_gives_its_trial_the_types() {
+        let (mut table, mut job) = (views::sweep(), views::jobs().remove(0));
+        job.sweep_keys = [("system_prompt".into(), "7".into())].into();
+        job.recipe_json = r#"{"system_prompt": "7"}"#.into();
+        table.sweep.trials[2].values.clone_from(&job.sweep_keys);
+        let details = BTreeMap::from([(table.sweep.trials[2].job.unwrap(), job)]);
+        let typed = |json: Value| json["trials"][2]["typed_values"]["system_prompt"].clone();
+        assert_eq!(typed(table.json()), 7);
+        assert_eq!(typed(table.detailed_json(&details)), "7");
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::failure::REFUSED;
 use crate::fleet::{
     FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
 };
-use crate::output::{ChangedAgents, to_json};
+use crate::output::{AgentList, to_json};
 
 /// Offer this machine's GPU to a fleet; list, show, pause, drain or remove agents.
 ///
@@ -313,7 +313,7 @@ impl Agent {
                         });
                     }
                 };
-                context.output.show(&ChangedAgents(agents))
+                context.output.show(&AgentList::new(&agents))
             }),
             None => {
                 if self.token.as_ref().is_some_and(|token| token.kind != TokenKind::Agent) {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::output::job_line::JobLine;
-use crate::output::{Section, to_json, typed_value};
+use crate::output::{Section, job_line, to_json, typed_value};
 
 pub(crate) const DETAILS: Section =
     Section::of::<CardJson<'_>>("### Details of a job").without::<JobLine>();
@@ -22,9 +22,18 @@ pub(crate) const ATTEMPTS: Section = Section::of::<AttemptJson<'_>>("### Attempt
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
-pub(crate) fn add_details(line: &mut Value, job: &JobView) {
+fn add_details(line: &mut Value, job: &JobView) {
     fill(line, details(job));
     line["job_kind"] = to_json(&job.job_kind);
+}
+
+/// Returns the JSON of a listed job, with its details if the user may read them.
+pub(crate) fn job_json(job: &JobSummary, details: Option<&JobView>) -> Value {
+    let mut line = job_line(job);
+    if let Some(details) = details {
+        add_details(&mut line, details);
+    }
+    line
 }
 
 /// Sets the keys that an object lacks, or has as `null`.
@@ -47,13 +56,21 @@ pub(crate) fn shown_recipe(job: &JobView) -> Value {
     recipe
 }
 
+/// Returns the swept values of a job with their types. Only its `recipe` tells a text of digits from
+/// a number.
+pub(in crate::output) fn sweep_values<'a>(
+    job: &'a JobView,
+    recipe: &Value,
+) -> BTreeMap<&'a String, Value> {
+    let in_recipe = |key: &str| key.split('.').fold(recipe, |value, part| &value[part]);
+    job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key)))).collect()
+}
+
 /// Converts a job to JSON, with its recipe as an object.
 pub(super) fn details(job: &JobView) -> Value {
     let mut line = JobLine::of(job);
     line.keys.shift_remove("recipe_json");
     let recipe = shown_recipe(job);
-    let in_recipe = |key: &str| key.split('.').fold(&recipe, |value, part| &value[part]);
-    let swept = job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key))));
     let attempts = job.attempts.iter().map(|record| AttemptJson {
         record,
         family: record.family.name(),
@@ -62,7 +79,7 @@ pub(super) fn details(job: &JobView) -> Value {
     });
     to_json(&Details {
         line,
-        sweep_values: swept.collect(),
+        sweep_values: sweep_values(job, &recipe),
         inputs: to_json(&JobInputs(&job.inputs).without_commits()),
         recipe: &recipe,
         vram_bytes_needed: job.estimate.total().0,

@@ -10,6 +10,6 @@ mod steps;
 
 pub(crate) use brief::{first_answer, first_samples};
 pub(crate) use card::JobCard;
-pub(crate) use json::{add_details, shown_recipe};
+pub(crate) use json::{job_json, shown_recipe};
 pub(crate) use local::local_run_card;
 pub(crate) use steps::JobHistory;
