@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use http::Uri;
+use percent_encoding::percent_decode_str;
 
 use crate::secret::Secret;
 
@@ -61,18 +62,28 @@ impl SecretWords {
     }
 }
 
+/// Returns each secret part as it is written, and percent-decoded as a server reads it.
 fn parts_of(url: &Uri) -> Vec<String> {
     let user = url.authority().and_then(|authority| authority.as_str().rsplit_once('@'));
     let user = user.into_iter().flat_map(|(user, _)| user.split(':'));
     let path = url.path().split('/').filter(|part| part.len() >= KEY_BYTES_MIN);
     let query = url.query().into_iter().flat_map(|query| query.split('&'));
     let query = query.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
-    user.chain(path).chain(query).map(str::to_owned).collect()
+    let forms =
+        |part: &str| [part.to_owned(), percent_decode_str(part).decode_utf8_lossy().into_owned()];
+    user.chain(path).chain(query).flat_map(forms).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_is_hidden_as_written_and_decoded() {
+        let url: Uri = "http://ann%40lab:s3cr%2Fet@judge/?key=a%2Bb%3D".parse().unwrap();
+        let hidden = SecretWords::of_url(&url).hide("no ann@lab:s3cr/et, s3cr%2Fet or a+b=");
+        assert_eq!(hidden, "no …:…, … or …");
+    }
 
     #[test]
     fn a_repeated_command_loses_its_keys_and_keeps_its_words() {

@@ -14,7 +14,7 @@ const SCORES: (&str, &str) = ("200 OK", r#"{"rewards": [0.5, null]}"#);
 
 fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://me:secret1@{}/score?key=secret2", listener.local_addr().unwrap());
+    let url = format!("http://me:secret%2F1@{}/score?key=secret2", listener.local_addr().unwrap());
     (listener, url)
 }
 
@@ -79,7 +79,8 @@ fn a_lasting_fault_is_an_error_without_the_urls_secrets() {
     let long = " ".repeat(17 << 20);
     for (reply, cause) in [
         (("404 Absent", "no /score?key=secret2"), "status 404 and `no /score?key=…`"),
-        (("200 OK", "<p>hello me:secret1"), "expected JSON"),
+        (("200 OK", "<p>hello me:secret%2F1"), "expected JSON"),
+        (("401 Denied", "no me:secret/1"), "status 401 and `no me:…`"),
         (("200 OK", r#"{"rewards": [1]}"#), "1 scores for 2 answers"),
         (("307 Moved\r\nlocation: /other", ""), "redirects"),
         (("200 OK", &long), "more than 16 MiB"),
