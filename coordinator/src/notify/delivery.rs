@@ -68,7 +68,7 @@ fn run(
     records: &Path,
     report: impl Fn(JobId, String),
 ) {
-    let (poster, mut outbox) = (Poster::with_proxies(), Outbox::new());
+    let (poster, mut outbox) = (Poster::default(), Outbox::new());
     loop {
         let now = Instant::now();
         while let Some((receiver, delivery)) = outbox.begin(now) {

@@ -2,6 +2,7 @@
 
 mod failure;
 mod poster;
+mod proxy;
 
 pub use failure::{HttpFailure, root_cause};
 pub use poster::Poster;

@@ -3,36 +3,25 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use reqwest::IntoUrl;
 use reqwest::blocking::{Client, ClientBuilder, RequestBuilder};
 use reqwest::redirect::Policy;
+use reqwest::{IntoUrl, Proxy};
 
 use crate::USER_AGENT;
+use crate::proxy::proxy_for;
 
 /// Client that follows no redirect, which could lead to a host that nobody has allowed, or turn a POST
 /// into a GET. It trusts the certificate authorities of the system. Its clones share their connections.
+/// It obeys `HTTPS_PROXY` and its relatives, except for loopback.
 ///
 /// The client has no thread or socket before its first request, so any code may create it. A request
 /// blocks, and needs a thread outside of tokio.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Poster {
-    uses_proxies: bool,
     client: Arc<OnceLock<Client>>,
 }
 
 impl Poster {
-    /// Returns a client that obeys `HTTPS_PROXY` and its relatives.
-    #[must_use]
-    pub fn with_proxies() -> Self {
-        Self { uses_proxies: true, client: Arc::default() }
-    }
-
-    /// Returns a client that uses no proxy.
-    #[must_use]
-    pub fn direct() -> Self {
-        Self { uses_proxies: false, client: Arc::default() }
-    }
-
     /// Begins a request, whose reply must be complete within `timeout`.
     ///
     /// # Errors
@@ -45,21 +34,23 @@ impl Poster {
         if let Some(client) = self.client.get() {
             return Ok(client);
         }
+        let variable = |name: &str| std::env::var(name).ok();
         // A container without certificate authorities trusts no server, but can use plain HTTP.
-        let trusting_nobody = |_| self.builder().tls_certs_only([]).build();
-        let client = self.builder().build().or_else(trusting_nobody)?;
+        let trusting_nobody = |_| builder(variable).tls_certs_only([]).build();
+        let client = builder(variable).build().or_else(trusting_nobody)?;
         Ok(self.client.get_or_init(|| client))
     }
+}
 
-    fn builder(&self) -> ClientBuilder {
-        let builder = Client::builder().user_agent(USER_AGENT).redirect(Policy::none());
-        if self.uses_proxies { builder } else { builder.no_proxy() }
-    }
+fn builder(variable: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> ClientBuilder {
+    // This replaces reqwest's own choice, which takes the proxy of macOS without its exceptions.
+    let proxy = Proxy::custom(move |url| proxy_for(url, &variable));
+    Client::builder().user_agent(USER_AGENT).redirect(Policy::none()).proxy(proxy)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Read, Write};
+    use std::io::{self, BufRead, BufReader, Read, Write};
     use std::net::TcpListener;
     use std::thread;
 
@@ -83,7 +74,7 @@ mod tests {
                 _ = io::copy(&mut stream, &mut io::sink());
             }
         });
-        let response = Poster::direct().post(url, Duration::from_secs(60))?.send()?;
+        let response = Poster::default().post(url, Duration::from_secs(60))?.send()?;
         Ok(response.status().as_u16())
     }
 
@@ -95,6 +86,27 @@ mod tests {
         assert!(matches!(broken, Err(HttpFailure::Connection(_))), "{broken:?}");
         assert!(matches!(plain, Err(HttpFailure::Tls(_))), "{plain:?}");
         assert!(!format!("{broken:?} {plain:?}").contains("secret"));
+    }
+
+    #[test]
+    fn a_proxy_gets_the_request_and_its_password() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let proxy = thread::spawn(move || {
+            let (stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            (&stream).write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+            head
+        });
+        let variable =
+            move |name: &str| (name == "HTTP_PROXY").then(|| format!("http://a:b@{address}"));
+        let client = builder(variable).resolve("judge.test", address).build().unwrap();
+        let url = format!("http://judge.test:{}/score", address.port());
+        client.post(&url).send().unwrap();
+        let head = proxy.join().unwrap();
+        assert_eq!(head[0], format!("POST {url} HTTP/1.1"));
+        assert!(head.iter().any(|line| line == "proxy-authorization: Basic YTpi"), "{head:?}");
     }
 
     #[test]

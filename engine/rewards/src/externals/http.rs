@@ -1,7 +1,6 @@
 //! A server that gets each request by POST.
 
 use std::io::Read;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -50,8 +49,7 @@ impl Server {
         let invalid = "`url` is invalid, expected one like http://127.0.0.1:9000/score";
         let url = url.parse::<Uri>().ok().ok_or(invalid)?;
         let target = target_of(&url).ok_or(invalid)?;
-        let poster = if is_loopback(&url) { Poster::direct() } else { Poster::with_proxies() };
-        Ok(Self { poster, url, target })
+        Ok(Self { poster: Poster::default(), url, target })
     }
 
     /// Returns the scores, or `None` if the call was stopped.
@@ -168,10 +166,4 @@ fn target_of(url: &Uri) -> Option<Url> {
     target.set_host(Some(url.host()?)).ok()?;
     target.set_port(url.port_u16()).ok()?;
     url.scheme().and(Some(target))
-}
-
-fn is_loopback(url: &Uri) -> bool {
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    host.eq_ignore_ascii_case("localhost")
-        || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
