@@ -53,17 +53,23 @@ impl Settings {
     /// Reads the `HF_*` variables, and the token that `hf auth login` saved.
     ///
     /// # Errors
-    /// If no variable names a folder, or if the token's file exists and cannot be read.
+    /// If there is neither a home folder nor a variable that names a folder,
+    /// or if the token's file exists and cannot be read.
     pub fn from_environment() -> Result<Self> {
-        let (mut settings, token_file) = Self::of(&|key| std::env::var(key).ok())?;
+        let (mut settings, token_file) =
+            Self::of(&|key| std::env::var(key).ok(), std::env::home_dir().as_deref())?;
         if let Some(path) = token_file {
             settings.access.token = token_in(&path)?;
         }
         Ok(settings)
     }
 
-    /// Returns the settings, and the file with the token if no variable has it.
-    fn of(variable: &dyn Fn(&str) -> Option<String>) -> Result<(Self, Option<PathBuf>)> {
+    /// Returns the settings, and the file with the token if no variable has it. `user` is the home
+    /// folder. Relative paths count, as they do in Python, which shares the cache.
+    fn of(
+        variable: &dyn Fn(&str) -> Option<String>,
+        user: Option<&Path>,
+    ) -> Result<(Self, Option<PathBuf>)> {
         // `fleetune env --hub` aims Python at a fleet, which has no model to start a job from.
         let names_fleet = |key: &str| match key {
             "HF_ENDPOINT" => variable(key) == variable("FLEETUNE_HUB_ENDPOINT"),
@@ -76,13 +82,12 @@ impl Settings {
             values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
         };
         let is_true = |keys: &[&str]| first(keys).is_some_and(|it| means_true(&it));
-        let user = first(&["HOME"]).map(PathBuf::from);
         let path = |keys: &[&str]| {
             let path = PathBuf::from(first(keys)?);
             let below_home = ["~", "$HOME"].iter().find_map(|home| path.strip_prefix(home).ok());
-            Some(user.as_ref().zip(below_home).map_or(path.clone(), |(user, rest)| user.join(rest)))
+            Some(user.zip(below_home).map_or(path.clone(), |(user, rest)| user.join(rest)))
         };
-        let caches = || path(&["XDG_CACHE_HOME"]).or_else(|| Some(user.as_ref()?.join(".cache")));
+        let caches = || path(&["XDG_CACHE_HOME"]).or_else(|| Some(user?.join(".cache")));
         let home = path(&["HF_HOME"]).or_else(|| Some(caches()?.join("huggingface")));
         let cache = path(&["HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE"]);
         let cache = cache.or_else(|| Some(home.as_ref()?.join("hub"))).ok_or_else(|| {
@@ -132,8 +137,9 @@ mod tests {
     use super::*;
 
     fn with(variables: &[(&str, &str)]) -> (Settings, Option<PathBuf>) {
-        let all = [variables, &[("HOME", "/home/ann")]].concat();
-        Settings::of(&|key| all.iter().find(|it| it.0 == key).map(|it| it.1.to_owned())).unwrap()
+        let variable =
+            |key: &str| variables.iter().find(|it| it.0 == key).map(|it| it.1.to_owned());
+        Settings::of(&variable, Some(Path::new("/home/ann"))).unwrap()
     }
 
     #[test]
@@ -163,6 +169,7 @@ mod tests {
         for (variables, cache) in [
             (&[][..], "/home/ann/.cache/huggingface/hub"),
             (&[("XDG_CACHE_HOME", "/c")], "/c/huggingface/hub"),
+            (&[("XDG_CACHE_HOME", "c")], "c/huggingface/hub"),
             (&[("HF_HOME", "~/x")], "/home/ann/x/hub"),
             (&[("HF_HOME", "/h"), ("HUGGINGFACE_HUB_CACHE", "/old")], "/old"),
             (&[("HF_HUB_CACHE", "$HOME/new"), ("HUGGINGFACE_HUB_CACHE", "/old")], "/home/ann/new"),
