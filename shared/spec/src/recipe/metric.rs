@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::enums::FinetuningTask;
 use super::file::RecipeKeys;
 use super::known_metrics::KnownMetric;
-use super::settings::{BestModel, Evaluation};
+use super::settings::Evaluation;
 use super::sweep::{SweepGoal, SweepValues};
 
 const EVAL_LOSS: &str = "eval_loss";
@@ -79,8 +79,6 @@ pub fn selects_by_tasks(settings: &Evaluation) -> bool {
     let metric = eval_metric_name(&settings.best.metric);
     is_task_metric(&metric) || settings.tasks.is_some() && is_scorer_metric(&metric)
 }
-
-impl BestModel {}
 
 impl Evaluation {
     /// Returns whether evaluations decide which step's weights are the result.
