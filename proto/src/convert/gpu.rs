@@ -104,4 +104,10 @@ where
     texts.iter().map(|text| text.parse().map_err(invalid)).collect()
 }
 
-convert_struct! { Telemetry: utilization_percent, celsius, milliwatts, throttled }
+/// Reads why a GPU is throttled. An agent of another version may have further reasons, which must not
+/// cost it its heartbeat.
+fn known(field: &str, numbers: Vec<i32>) -> Result<Vec<Throttle>, ConvertError> {
+    Ok(numbers.into_iter().filter_map(|number| checked(field, number).ok()).collect())
+}
+
+convert_struct! { Telemetry: utilization_percent, celsius, milliwatts, throttled: known }

@@ -237,6 +237,13 @@ fn agent() -> AgentView {
     }
 }
 
+#[test]
+fn an_unknown_throttle_reason_is_left_out() {
+    let throttled = vec![99, v1::Throttle::Heat.into()];
+    let telemetry = Telemetry::try_from(v1::Telemetry { throttled, ..v1::Telemetry::default() });
+    assert_eq!(telemetry.unwrap().throttled, [Throttle::Heat]);
+}
+
 fn oom_retry() -> OomRetryView {
     let checkpointing = CheckpointingLevel::Block;
     OomRetryView {
