@@ -1,6 +1,6 @@
 //! Evaluations that the fleet has already, so that `eval --sweep` repeats none.
 
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::{JobInputs, MeasuredBases};
 use fleetune_shared::recipe::Quantization;
@@ -16,12 +16,12 @@ pub(super) struct Wanted {
     spec: JobSpec,
     /// Storage of the base in the training, if that quantised it.
     storage: Option<Quantization>,
-    /// Evaluations of the same weights.
+    /// Evaluations of the same weights that pass [`is_candidate`].
     earlier: Vec<(JobView, EvalSpec)>,
 }
 
 impl Wanted {
-    /// Returns the wanted job, and asks for the work of the `evaluations` of its weights.
+    /// Returns the wanted job, and asks for the work of those `evaluations` of its weights that may equal it.
     pub(super) async fn new(
         client: &Client,
         spec: JobSpec,
@@ -29,8 +29,12 @@ impl Wanted {
         evaluations: Vec<JobView>,
     ) -> Result<Self, Failure> {
         let mut earlier = Vec::new();
-        for job in evaluations {
-            let work = client.job_spec(job.id).await?.evaluation().copied();
+        for job in evaluations.into_iter().filter(|job| is_candidate(job, &spec)) {
+            let work = match client.job_spec(job.id).await {
+                // The job was removed after it was listed.
+                Err(error) if error.code == ErrorCode::NotFound => continue,
+                stored => stored?.evaluation().copied(),
+            };
             earlier.extend(work.map(|eval| (job, eval)));
         }
         Ok(Self { spec, storage, earlier })
@@ -44,29 +48,30 @@ impl Wanted {
     /// if another job `has_base`.
     fn equal(&self, has_base: bool) -> Option<JobId> {
         let eval = self.spec.evaluation()?;
-        let is_equal = |(job, work): &&(JobView, EvalSpec)| {
-            let has_scores = match job.status.ending {
-                None => !job.is_stopping(),
-                Some(ending) => {
-                    let is_current = |(result, summary)| {
-                        !may_be_outdated(JobInputs(&job.inputs), result, summary)
-                    };
-                    ending == Ending::Complete
-                        && job.artifact.as_ref().zip(job.summary.as_ref()).is_some_and(is_current)
-                }
-            };
-            // If no expected answer fitted 8 tokens, none fits 4 either, but some may fit 64.
-            let has_limit = job.max_new_tokens == Some(eval.max_new_tokens)
-                || job.unused_max_new_tokens >= Some(eval.max_new_tokens);
-            // The coordinator would give the wanted job the same storage.
-            let (no_base, defaults_edition) = (eval.no_base || has_base, eval.defaults_edition);
-            has_scores
-                && has_limit
-                && work.counts_for(&EvalSpec { no_base, defaults_edition, ..*work })
-                && JobInputs(&job.inputs).counts_for(self.inputs())
-        };
-        self.earlier.iter().find(is_equal).map(|(job, _)| job.id)
+        let (no_base, defaults_edition) = (eval.no_base || has_base, eval.defaults_edition);
+        // The coordinator would give the wanted job the same storage.
+        let is_equal =
+            |work: &EvalSpec| work.counts_for(&EvalSpec { no_base, defaults_edition, ..*work });
+        self.earlier.iter().find(|(_, work)| is_equal(work)).map(|(job, _)| job.id)
     }
+}
+
+/// Returns whether a job gives or will give the `wanted` scores, as far as its view tells.
+fn is_candidate(job: &JobView, wanted: &JobSpec) -> bool {
+    let Some(eval) = wanted.evaluation() else { return false };
+    let has_scores = match job.status.ending {
+        None => !job.is_stopping(),
+        Some(ending) => {
+            let is_current =
+                |(result, summary)| !may_be_outdated(JobInputs(&job.inputs), result, summary);
+            ending == Ending::Complete
+                && job.artifact.as_ref().zip(job.summary.as_ref()).is_some_and(is_current)
+        }
+    };
+    // If no expected answer fitted 8 tokens, none fits 4 either, but some may fit 64.
+    let has_limit = job.max_new_tokens == Some(eval.max_new_tokens)
+        || job.unused_max_new_tokens >= Some(eval.max_new_tokens);
+    has_scores && has_limit && JobInputs(&job.inputs).counts_for(JobInputs(&wanted.inputs))
 }
 
 /// Returns an earlier evaluation for each of the `wanted` jobs that needs no new one.
