@@ -38,11 +38,7 @@ pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
 }
 
 async fn list(coordinator: Arc<Coordinator>, call: Call<JobFilter>) -> Reply<JobPage> {
-    let Call { caller, request: filter, .. } = call;
-    let own = filter.own || (filter.results && !filter.shared && !caller.is_admin());
-    let user = caller.user().filter(|_| own).map(ToString::to_string).or(filter.user);
-    let filter = JobFilter { user, ..filter };
-    views::read(&coordinator, &caller, move |views| views.page(&filter)).await
+    views::read(&coordinator, &call.caller, move |views| views.page(&call.request)).await
 }
 
 async fn queue(coordinator: Arc<Coordinator>, call: Call<u32>) -> Reply<JobPage> {

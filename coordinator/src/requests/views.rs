@@ -236,8 +236,12 @@ impl<'a> Views<'a> {
             .collect()
     }
 
-    /// Returns one page of the jobs that match a filter.
+    /// Returns one page of the jobs that match a filter. Only an admin, or a filter with `shared`, gets
+    /// the results of other users.
     pub(crate) fn page(&self, filter: &JobFilter) -> JobPage {
+        let is_own = filter.own || (filter.results && !filter.shared && !self.caller.is_admin());
+        let own = self.caller.user().filter(|_| is_own).map(ToString::to_string);
+        let filter = &JobFilter { user: own.or_else(|| filter.user.clone()), ..filter.clone() };
         let can_read = |job: &Job| self.caller.can_read(job);
         let queued = JobFilter { phases: vec![JobPhase::Queued], limit: Some(0), ..filter.clone() };
         let has_starts = (filter.phases.is_empty() || filter.phases.contains(&JobPhase::Queued))

@@ -52,13 +52,10 @@ impl ResultsQuery {
 
 /// Returns the results on the page of a query, and the number of those on all pages.
 fn page(views: &Views<'_>, query: &ResultsQuery, wanted: ResultFilter) -> (Vec<JobSummary>, u64) {
-    let caller = views.caller;
-    let is_own_only = !caller.is_admin() && !query.shared;
     let mut filter = JobFilter {
         results: true,
         wanted,
         shared: query.shared,
-        user: caller.user().filter(|_| is_own_only).map(ToString::to_string),
         tags: words(&query.tag).map(Into::into).collect(),
         ..JobFilter::default()
     };
