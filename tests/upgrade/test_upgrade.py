@@ -57,7 +57,7 @@ def assert_refused_by_the_release(fleet: Fleet, coordinator: str) -> None:
 
 
 class DuringASweep(unittest.TestCase):
-    """Each test begins with one trial that has succeeded, one frozen on each agent, and two that wait."""
+    """Each test begins with one trial that has succeeded, one frozen on each agent, and two that wait with an evaluation."""
 
     maxDiff = None
 
@@ -76,6 +76,7 @@ class DuringASweep(unittest.TestCase):
         self.finishing = sweep.running_job(fleet, "rack")
         fleet.start_agent(OLD, "desk")
         self.resuming = sweep.running_job(fleet, "desk")
+        self.evaluation = fleet.run(OLD, f"eval {self.ended} --fleet --no-base --data held.jsonl")["id"]
         self.before = sweep.jobs(fleet, OLD)
         self.logs = {job: sweep.log(fleet, OLD, job) for job in (self.ended, self.finishing, self.resuming)}
         fleet.run(OLD, "coordinator backup backup")
@@ -112,6 +113,10 @@ class DuringASweep(unittest.TestCase):
             self.assertEqual(sweep.log(fleet, NEW, job)[: len(lines)], lines)
         resumed = " ".join(it["text"] for it in sweep.log(fleet, NEW, self.resuming) if it["attempt"] == 2)
         self.assertIn(f"resuming from the checkpoint of step {self.checkpoint_step} of", resumed)
+        # A job that measures the base also writes `base_results.json`.
+        fleet.run(NEW, f"job wait {self.evaluation}")
+        report = fleet.run(NEW, f"job show {self.evaluation}")["artifact"]["files"]
+        self.assertEqual([it["name"] for it in report if it["name"].endswith("results.json")], ["results.json"])
         wait_for_three_voters(fleet, NEW)
         for member in fleet.run(NEW, "coordinator scrub"):
             self.assertEqual((member["damaged"], member["missing"], member["problem"]), (0, 0, None))
