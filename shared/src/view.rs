@@ -1,7 +1,7 @@
 //! Read-only views of jobs, agents and the fleet, for front ends.
 //!
 //! `scheduler` creates them from its state, `proto` transfers them and `cli` displays them.
-//! `docs/contributing/compatibility.md` says how to add a field. In a type that derives
+//! `docs/contributing/fields-and-routes.md` says how to add a field. In a type that derives
 //! `JsonSchema`, the comments of fields are text of `docs/reference/json.md`, and the attributes of
 //! `schemars` give the names that `--output json` prints.
 

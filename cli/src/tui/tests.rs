@@ -1,5 +1,6 @@
 //! Rendered screens on terminals of several sizes.
 
+use fleetune_proto::health::{FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_shared::booking::{BookingId, BookingPhase, BookingView};
 use fleetune_shared::chosen_by::ChosenBy;
@@ -167,13 +168,16 @@ fn coordinators_are_shown_if_there_are_several_or_files_are_lost() {
         blobs_missing: lag.map(|lag| lag / 2),
         problem: None,
     };
-    let screen = |members: &[MemberView], blobs_under_replicated| {
-        let view =
-            MembersView { cluster: "c".into(), members: members.into(), blobs_under_replicated };
+    let fleet = |members: &[MemberView], blobs_under_replicated| {
+        let members = members.into();
+        FleetHealth::from(MembersView { cluster: "c".into(), members, blobs_under_replicated })
+    };
+    let screen_of = |fleet: &FleetHealth| {
         let mut top = top();
-        top.apply_update(Update::Members(super::members::notes(&view.into())));
+        top.apply_update(Update::Members(super::members::notes(fleet)));
         drawn(&mut top, 80, 24)
     };
+    let screen = |members: &[MemberView], lost| screen_of(&fleet(members, lost));
     let members = [
         member(1, MemberRole::Leader, Some(0)),
         member(2, MemberRole::Follower, None),
@@ -181,8 +185,10 @@ fn coordinators_are_shown_if_there_are_several_or_files_are_lost() {
     ];
     assert_eq!(screen(&members[..1], 0), drawn(&mut top(), 80, 24));
     assert!(screen(&members[..1], 2).contains("COORDINATORS   lost files: 2"));
-    let full = MemberView { problem: Some("its disk is full".into()), ..members[0].clone() };
-    assert!(screen(&[full], 0).contains("10.0.0.1:7070 leader, its disk is full"));
+    let mut full = fleet(&members[..1], 0);
+    let problems = &mut full.verdicts.get_mut(&members[0].id).unwrap().problems;
+    problems.push(Problem::new(ProblemKind::Disk, "its disk is full", true));
+    assert!(screen_of(&full).contains("10.0.0.1:7070 leader, its disk is full"));
     let three = screen(&members, 2);
     for line in [
         "COORDINATORS   10.0.0.1:7070 leader   10.0.0.2:7070 unreachable",

@@ -188,8 +188,7 @@ fn analyses() {
         Answers::read(file.as_bytes(), None).unwrap()
     };
     let own = read("abbx");
-    let mut page = Page::default();
-    page.common = Some(4);
+    let page = Page { common: Some(4), ..Page::default() };
     let analysis = ErrorAnalysis {
         name: String::new(),
         analysis: Summary::of(&own),
