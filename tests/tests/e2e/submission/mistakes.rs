@@ -132,11 +132,15 @@ fn new_work_gets_no_guess_of_an_encoding() {
     let rows = [&b"question,answer\n"[..], &b"sky,blue\n".repeat(20_000), b"drink,caf\xE9\n"];
     lab.write("western.csv", rows.concat());
     lab.recipe("old", "defaults_edition=1 dataset_name=western.csv");
-    let stages = json!({"a": {"recipe": "run.json"}, "b": {"eval": "western.csv", "of": "a"}});
+    let mut stages = json!({"a": {"recipe": "run.json"}, "b": {"eval": "western.csv", "of": "a"}});
     lab.write("p.json", json!({"stages": stages}).to_string());
-    for line in ["submit old.json", "eval 1 --fleet --data western.csv", "pipeline p.json"] {
+    for line in ["submit old.json", "eval 1 --fleet --data western.csv"] {
         assert_refused(line, lab.run(line), "`dataset_encoding`");
     }
+    refuse(&lab, "pipeline p.json", "with `encoding` in this stage");
+    stages["b"]["encoding"] = "windows-1252".into();
+    lab.write("p.json", json!({"stages": stages}).to_string());
+    lab.run("pipeline p.json --dry-run").unwrap();
     assert_eq!(jobs(&lab), 1);
 }
 

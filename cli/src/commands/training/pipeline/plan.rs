@@ -342,7 +342,14 @@ impl<'a> Planner<'a, '_> {
 
     /// Names the stage in an error, and earlier stages in place of the folders of their outlines.
     fn located(&self, failure: Failure) -> Failure {
-        of_stage(self.name, self.submitter.checker.error_with_names(failure))
+        let mut failure = self.submitter.checker.error_with_names(failure);
+        if self.stage.eval.is_some() {
+            // The reader of rows names the key of a recipe and the flag, and such a stage takes neither.
+            let (of_reader, own) =
+                ("`dataset_encoding` (`eval --encoding`)", "`encoding` in this stage");
+            failure = failure.reworded(|message| message.replace(of_reader, own));
+        }
+        of_stage(self.name, failure)
     }
 
     fn warn(&self, text: &str) {
