@@ -72,7 +72,8 @@ pub(crate) struct Compare {
     /// jobs.
     #[arg(long, value_name = "NAME")]
     metric: Option<String>,
-    /// Order the rows by a metric, a recipe key, job, name, steps or gpu_hours
+    /// Order the rows by a metric, a recipe key, job, name, steps or gpu_hours; with versions, by a
+    /// metric or name
     #[arg(long, value_name = "COLUMN")]
     sort: Option<String>,
     /// Write all columns as CSV: to FILE, or else to stdout

@@ -13,13 +13,16 @@ use super::metrics::{TRAIN_LOSS, cost};
 use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
 use super::run::WholeRun;
 
-/// Columns of every comparison, by which it can be sorted.
-const FIXED_COLUMNS: [&str; 4] = ["job", "name", "steps", "gpu_hours"];
+/// Columns by which a comparison of jobs can be sorted, besides its metrics and keys.
+const JOB_COLUMNS: &[&str] = &["job", "name", "steps", "gpu_hours"];
+/// The same for a comparison with versions, which keep no steps or GPU-hours.
+const VERSION_COLUMNS: &[&str] = &["job", "name"];
 
 /// Error for a name that no column of a comparison has.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("these jobs have no {what} `{name:.100}`, expected one of: {}", known.join(", "))]
+#[error("{subject} have no {what} `{name:.100}`, expected one of: {}", known.join(", "))]
 pub struct UnknownColumn {
+    subject: &'static str,
     what: &'static str,
     name: String,
     known: Vec<String>,
@@ -45,7 +48,7 @@ pub(super) fn ranking(
 pub(super) fn named<'a>(metrics: &'a [Metric], name: &str) -> Result<&'a Metric, UnknownColumn> {
     find(metrics, name).ok_or_else(|| {
         let known = metrics.iter().map(|metric| metric.name.clone()).collect();
-        UnknownColumn { what: "metric", name: name.to_owned(), known }
+        UnknownColumn { subject: "these jobs", what: "metric", name: name.to_owned(), known }
     })
 }
 
@@ -84,6 +87,11 @@ pub(super) fn sort(
     runs: &[WholeRun],
     column: Option<&str>,
 ) -> Result<(), UnknownColumn> {
+    let (subject, fixed) = if comparison.has_versions {
+        ("these versions", VERSION_COLUMNS)
+    } else {
+        ("these jobs", JOB_COLUMNS)
+    };
     let Comparison { metric, goal, keys, metrics, jobs, groups, .. } = comparison;
     let mean = |group: &SeedGroup| Some(cost(*goal, group.metrics.get(metric.as_str())?.mean));
     groups.sort_by(|a, b| by_number(mean(a), mean(b)));
@@ -92,15 +100,19 @@ pub(super) fn sort(
         None => {}
         Some("job") => jobs.sort_by(|a, b| a.of.cmp(&b.of)),
         Some("name") => jobs.sort_by(|a, b| a.name.cmp(&b.name)),
-        Some("steps") => jobs.sort_by_key(|row| (row.steps.is_none(), row.steps)),
-        Some("gpu_hours") => jobs.sort_by(|a, b| by_number(a.gpu_hours, b.gpu_hours)),
+        Some("steps") if fixed.contains(&"steps") => {
+            jobs.sort_by_key(|row| (row.steps.is_none(), row.steps));
+        }
+        Some("gpu_hours") if fixed.contains(&"gpu_hours") => {
+            jobs.sort_by(|a, b| by_number(a.gpu_hours, b.gpu_hours));
+        }
         Some(key) if keys.iter().any(|known| known == key) => {
             jobs.sort_by(|a, b| by_value(&a.values[key], &b.values[key]));
         }
         Some(name) => {
             let names = metrics.iter().map(|metric| &metric.name).chain(keys.iter()).cloned();
-            let known = FIXED_COLUMNS.into_iter().map(String::from).chain(names).collect();
-            let unknown = UnknownColumn { what: "column", name: name.to_owned(), known };
+            let known = fixed.iter().copied().map(String::from).chain(names).collect();
+            let unknown = UnknownColumn { subject, what: "column", name: name.to_owned(), known };
             let metric = find(metrics, name).ok_or(unknown)?;
             jobs.sort_by(|a, b| best_first(a, b, metric, false));
         }

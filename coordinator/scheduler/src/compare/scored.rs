@@ -339,6 +339,20 @@ mod tests {
     }
 
     #[test]
+    fn a_sort_by_what_versions_lack_is_refused() {
+        let all = [version(1, 0.1, &[]), job(7, 0.3, &[])];
+        for column in ["steps", "gpu_hours"] {
+            let order = Order { metric: None, sort: Some(column.into()) };
+            assert_eq!(
+                compare_scored(&all, &[], &order).unwrap_err().to_string(),
+                format!(
+                    "these versions have no column `{column}`, expected one of: job, name, eval_loss"
+                )
+            );
+        }
+    }
+
+    #[test]
     fn a_metric_that_only_describes_a_run_gets_the_warning_of_jobs() {
         let all = [validated(1, "eval_completions/mean_length", 9.0)];
         let (_, found) = compared(&all, Some("completions/mean_length"));
