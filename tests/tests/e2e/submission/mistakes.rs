@@ -138,6 +138,13 @@ fn new_work_gets_no_guess_of_an_encoding() {
         assert_refused(line, lab.run(line), "`dataset_encoding`");
     }
     refuse(&lab, "pipeline p.json", "with `encoding` in this stage");
+
+    // The remedies pass the preflight, whose time grows with the rows.
+    lab.write("western.csv", b"question,answer\ndrink,caf\xE9\n");
+    lab.recipe("named", "dataset_encoding=windows-1252");
+    for flag in ["--encoding windows-1252", "--recipe named.json"] {
+        lab.run(&format!("eval 1 --fleet --data western.csv {flag} --dry-run")).unwrap();
+    }
     stages["b"]["encoding"] = "windows-1252".into();
     lab.write("p.json", json!({"stages": stages}).to_string());
     lab.run("pipeline p.json --dry-run").unwrap();

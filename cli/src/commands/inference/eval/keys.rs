@@ -35,11 +35,13 @@ pub(crate) struct EvalKeys {
     /// Use only a random sample of the rows, which is the same in every evaluation
     #[arg(long, value_name = "COUNT", value_parser = parse_rows, conflicts_with = "limit")]
     sample: Option<usize>,
-    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else UTF-8 or UTF-16]
+    /// Encoding of a CSV file, such as shift_jis [default: that of --recipe, or else UTF-8 or UTF-16]
+    ///
+    /// The encoding of the model's training does not apply, since it describes other files.
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
     /// Whether quotation marks enclose the cells of a CSV file; false reads them as text [default:
-    /// the recipe's, or else detected]
+    /// that of --recipe, or else detected]
     #[arg(long, value_name = "BOOL")]
     quoting: Option<bool>,
     /// Part of a text file that is a row: line, paragraph or document [default: that of the recipe
@@ -50,8 +52,8 @@ pub(crate) struct EvalKeys {
     /// a recipe or a training that splits texts, or else 0]
     #[arg(long, value_name = "COUNT", value_parser = parse_block_tokens)]
     block_tokens: Option<u32>,
-    /// Folder of the images, absolute or relative to the file of the rows [default: the recipe's, or
-    /// else that file's]
+    /// Folder of the images, absolute or relative to the file of the rows [default: that of --recipe,
+    /// or else that file's]
     #[arg(long, value_name = "FOLDER")]
     image_folder: Option<String>,
     #[command(flatten)]
