@@ -71,4 +71,6 @@ pub(super) enum NoFleet {
     Unreachable(Failure),
     /// The login is missing, damaged or refused.
     Login(Failure),
+    /// The coordinator has another protocol number.
+    OtherProtocol(Failure),
 }

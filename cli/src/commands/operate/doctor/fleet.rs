@@ -25,6 +25,7 @@ const BACKUP_AGE_MS_MAX: u64 = 8 * 24 * 3_600_000;
 const CHECKS: [Check; 9] =
     [Coordinators, Login, Certificates, Versions, Agents, Disks, Clocks, Copies, Backup];
 const LOG_IN: &str = "run `fleetune login ADDRESS --token TOKEN` with a token from an admin";
+const UPGRADE: &str = "upgrade the older one; see `fleetune docs upgrade#upgrade-a-fleet`";
 const TRY_AGAIN: &str = "try again when the fleet has a leader, or with a longer --timeout";
 
 /// Returns at least one finding for each check. `only_lends` says that this machine has an agent,
@@ -33,9 +34,10 @@ pub(super) fn judge(fleet: &Result<Fleet, NoFleet>, only_lends: bool) -> Vec<Fin
     let mut findings = match fleet {
         Ok(fleet) => answers(fleet),
         Err(NoFleet::Login(failure)) => vec![Login.failed(Error, failure, LOG_IN)],
-        Err(NoFleet::Unreachable(_)) if only_lends => {
+        Err(NoFleet::Unreachable(_) | NoFleet::OtherProtocol(_)) if only_lends => {
             vec![Login.found(Unchecked, "you have no login on this machine", LOG_IN)]
         }
+        Err(NoFleet::OtherProtocol(failure)) => vec![Versions.failed(Error, failure, UPGRADE)],
         Err(NoFleet::Unreachable(failure)) => {
             let remedy = "check the address, the firewall and the coordinator's log";
             vec![Coordinators.failed(Error, failure, remedy)]
@@ -262,9 +264,7 @@ fn versions(leader: &str, agents: &[AgentView]) -> Vec<Finding> {
     let differing = |(name, version): (&str, &str)| {
         let version = if version.is_empty() { "an early version" } else { version };
         let message = format!("{name} has {version}, and the leader {leader}");
-        let remedy = "upgrade the older one; \
-                      see `fleetune docs upgrade#upgrade-a-fleet`";
-        (version != leader).then(|| Versions.found(Warning, message, remedy))
+        (version != leader).then(|| Versions.found(Warning, message, UPGRADE))
     };
     let findings: Vec<_> = parts.chain([("this program", VERSION)]).filter_map(differing).collect();
     if findings.is_empty() {

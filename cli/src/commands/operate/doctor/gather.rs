@@ -134,9 +134,15 @@ fn inspect(folder: &Path) -> Fact<Folder> {
 pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, NoFleet> {
     // Without its login, the context may have the address of another fleet.
     Logins::read().map_err(NoFleet::Login)?;
-    let no_fleet = |failure| match has_code(&failure, ErrorCode::Denied.as_str()) {
-        true => NoFleet::Login(context.explain(failure)),
-        false => NoFleet::Unreachable(failure),
+    let no_fleet = |failure| {
+        if has_code(&failure, ErrorCode::Denied.as_str()) {
+            NoFleet::Login(context.explain(failure))
+        } else if has_code(&failure, ErrorCode::Refused.as_str()) {
+            // No state of the fleet refuses the list of members.
+            NoFleet::OtherProtocol(failure)
+        } else {
+            NoFleet::Unreachable(failure)
+        }
     };
     let client = context.client().map_err(no_fleet)?;
     let before_ms = own_clock_ms();

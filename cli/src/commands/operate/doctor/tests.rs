@@ -177,11 +177,18 @@ fn a_survivor_is_told_of_recovery_and_then_of_its_lost_files() {
 }
 
 #[test]
+fn the_remedy_for_another_protocol_is_an_upgrade() {
+    let findings = fleet::judge(&Err(NoFleet::OtherProtocol(failure())), false);
+    assert!(findings[0].remedy.as_ref().unwrap().starts_with("upgrade the older one"));
+}
+
+#[test]
 fn without_a_fleet_one_finding_has_the_cause_and_the_rest_are_unchecked() {
     for (why, only_lends, cause) in [
         (NoFleet::Unreachable(failure()), false, "Coordinators Error"),
         (NoFleet::Unreachable(failure()), true, "Login Unchecked"),
         (NoFleet::Login(failure()), true, "Login Error"),
+        (NoFleet::OtherProtocol(failure()), false, "Versions Error"),
     ] {
         let findings = fleet::judge(&Err(why), only_lends);
         assert_eq!(summary(&findings[..1]), cause);
