@@ -57,6 +57,9 @@ pub struct DryRun {
     pub jobs: Vec<JobPlan>,
     /// Sentences for the user, such as the number of trials that fit no GPU.
     pub warnings: Vec<String>,
+    /// Indices of a pipeline's stages that would reuse an earlier result.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reused_stages: Vec<u32>,
 }
 
 /// What would become of a job, a trial or a stage if it were submitted now.

@@ -1,6 +1,6 @@
 //! Durations of new work on the fleet's own GPUs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_proto::client::corrections::corrections;
 use fleetune_proto::client::speeds::speeds;
@@ -13,7 +13,9 @@ use fleetune_scheduler::sweep::Values;
 use fleetune_scheduler::sweep::trials::with_values;
 use fleetune_shared::host_link::HostLink;
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{AgentName, Device, Requirements, StageSpec, StageWork, Submission};
+use fleetune_shared::{
+    AgentName, Device, Requirements, StageNeed, StageSpec, StageWork, Submission,
+};
 
 use crate::output::{Durations, sanitize_line};
 
@@ -101,6 +103,9 @@ impl MeasuredFleet {
                 let is_counted = first.is_ok_and(|recipe| rows.steps(&recipe).is_some());
                 (alone(StageWork::Sweep { spec: spec.clone() }), is_counted)
             }
+            Submission::Pipeline(pipeline) if pipeline.stages.is_empty() => {
+                return Durations::Absent;
+            }
             // Stages have different data, so one that was not counted is left out.
             Submission::Pipeline(pipeline) => (pipeline.working_stages().to_vec(), true),
             Submission::Resume { .. } | Submission::ResumeSaved { .. } => return Durations::Absent,
@@ -120,6 +125,25 @@ impl MeasuredFleet {
         }
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
     }
+}
+
+/// Returns the stages that take time, which are those that are not `reused`. Their needs give only their order.
+pub(crate) fn stages_to_run(stages: &[StageSpec], reused: &[u32]) -> Vec<StageSpec> {
+    let mut kept = Vec::new();
+    // The kept stages that the result of each stage waits for.
+    let mut awaited: Vec<BTreeSet<u32>> = Vec::new();
+    for (index, stage) in (0..).zip(stages) {
+        let needs = stage.needs.iter().flat_map(|need| &awaited[need.stage as usize]);
+        let after: BTreeSet<u32> = needs.copied().collect();
+        if reused.contains(&index) {
+            awaited.push(after);
+        } else {
+            awaited.push(BTreeSet::from([kept.len() as u32]));
+            let needs = after.into_iter().map(|stage| StageNeed { stage, role: None }).collect();
+            kept.push(StageSpec { needs, ..stage.clone() });
+        }
+    }
+    kept
 }
 
 #[cfg(test)]

@@ -38,9 +38,9 @@ pub(crate) use details::{
     evaluated, list_sweeps, listed_job, logged_warnings, note_omitted, repeat_warnings,
     sandbox_warnings, show_jobs, show_sweep, show_sweeps, show_whole_jobs, sweep_json,
 };
-pub(crate) use durations::MeasuredFleet;
 #[cfg(test)]
 pub(crate) use durations::tests::{fleet_of, state_of};
+pub(crate) use durations::{MeasuredFleet, stages_to_run};
 pub(crate) use folders::{
     SERVICE_FOLDER, bytes_in, config_folder, data_folder, scratch_folder, xdg_folder,
 };

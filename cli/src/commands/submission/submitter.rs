@@ -33,7 +33,7 @@ use crate::commands::check::tools::ToolTrial;
 use crate::context::Context;
 use crate::fleet::{
     FurtherStages, MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user,
-    submit, warn_of_drained_fleet, warn_of_limits,
+    stages_to_run, submit, warn_of_drained_fleet, warn_of_limits,
 };
 use crate::hub::ModelFiles;
 use crate::output::{Durations, Output, limit_warning, sanitize_line};
@@ -420,6 +420,9 @@ impl Submitter {
         }
         warnings.iter().for_each(|text| self.checker.warn(text));
         outcome.refusal(output.style_notes())?;
+        if let Submission::Pipeline(spec) = &mut submission {
+            spec.stages = stages_to_run(spec.working_stages(), &verdict.reused_stages);
+        }
         let durations = match Box::pin(MeasuredFleet::ask(client)).await {
             Ok(fleet) => fleet.durations(&submission, &self.rows),
             Err(error) => Durations::Unknown(error.message),

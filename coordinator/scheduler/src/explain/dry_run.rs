@@ -32,7 +32,10 @@ pub fn dry_run(
     now_ms: u64,
 ) -> DryRun {
     let mut run = DryRun { jobs: plans(state, liveness, jobs, now_ms), ..DryRun::default() };
-    for part in parts {
+    for (index, part) in (0..).zip(parts) {
+        if part.is_reused {
+            run.reused_stages.push(index);
+        }
         let blocked =
             part.jobs.iter().skip(1).filter(|job| !part.is_reused && !can_run(state, job));
         for job in part.jobs.iter().take(1).chain(blocked.take(TRIALS_MAX)) {

@@ -201,7 +201,12 @@ fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     assert_eq!(lab.json("pipeline wait p")["phase"], "succeeded");
     lab.run("pipeline logs p", 0, "==> job 2 ");
     lab.write("q.yaml", "name: q\nstages:\n  a: {recipe: one.yaml}\n");
-    lab.run("pipeline q.yaml --dry-run", 0, "reuses an earlier result");
+    for file in ["p.yaml", "q.yaml"] {
+        let plan = lab.run(&format!("pipeline {file} --dry-run"), 0, "reuses an earlier result");
+        assert!(!plan.contains("duration"), "{plan}");
+    }
+    lab.write("r.yaml", "stages:\n  a: {recipe: one.yaml}\n  b: {merge: a}\n");
+    lab.run("pipeline r.yaml --dry-run", 0, "no duration: only the duration of training");
     lab.json("pipeline q.yaml --wait");
     lab.run("pipeline remove q", 1, "has no job to remove");
     lab.run("pipeline remove p --dry-run", 0, "other pipelines have reused stay: 1;");
