@@ -57,6 +57,7 @@ class Work:
             "max_length": 256,
             "max_steps": self.steps,
             "eval_steps": self.steps,
+            "load_best_model_at_end": False,
             "per_device_train_batch_size": BATCH,
             "per_device_eval_batch_size": 8,
             "train_sampling_strategy": "sequential",

@@ -2,10 +2,9 @@
 
 use fleetune_spec::job_kind::JobKind;
 use fleetune_spec::recipe::metric::is_scorer_metric;
-use serde_json::Value;
 
 use crate::ResultScores;
-use crate::recipe::is_task_metric;
+use crate::recipe::{RecipeKeys, is_task_metric};
 use crate::view::{JobPhase, JobSummary, JobView};
 
 impl JobView {
@@ -14,9 +13,8 @@ impl JobView {
     pub fn result_scores(&self) -> Option<ResultScores> {
         let has_result = JobKind::named(&self.kind).trains() && self.phase == JobPhase::Succeeded;
         let totals = self.summary.as_ref().filter(|_| has_result)?;
-        // The recipe may have keys of a later version, which `Recipe` refuses.
-        let recipe: Value = serde_json::from_str(&self.recipe_json).unwrap_or_default();
-        let loads_best = recipe["load_best_model_at_end"] == true;
+        // The view of another user's job has no recipe.
+        let loads_best = RecipeKeys::read(&self.recipe_json).is_ok_and(|it| it.loads_best_model());
         Some(ResultScores::of(totals, loads_best, self.weights_of_stop()))
     }
 }

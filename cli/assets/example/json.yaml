@@ -15,6 +15,5 @@ learning_rate: 3e-4
 lr_scheduler_type: constant
 max_steps: 14
 test_split_size: 50
-split_seed: 42
 num_generations_eval: 2
 eval_on_start: true

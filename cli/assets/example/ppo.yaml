@@ -14,5 +14,4 @@ num_ppo_epochs: 1
 learning_rate: 2e-4
 max_steps: 10
 test_split_size: 32
-split_seed: 42
 eval_on_start: true

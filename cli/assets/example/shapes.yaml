@@ -13,7 +13,6 @@ warmup_steps: 4
 per_device_train_batch_size: 2
 num_train_epochs: 1
 test_split_size: 8
-split_seed: 42
 stratify_by_column: label
 predict_with_generate: true
 eval_max_new_tokens: 8

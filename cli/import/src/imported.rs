@@ -8,8 +8,8 @@ use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::Value;
 
 use crate::{
-    Cause, Expected, ImportError, Tool, Translation, axolotl, borrowed, detect, llamafactory,
-    offloading, settle, torchtune, trl,
+    Cause, Expected, ImportError, Tool, Translation, axolotl, borrowed, defaults, detect,
+    llamafactory, offloading, settle, torchtune, trl,
 };
 
 /// Translated config with all keys of its recipe.
@@ -64,7 +64,10 @@ pub fn import(
         settle::settle(&mut translation);
     }
     let Translation { recipe, ignored, warnings, refused, .. } = translation;
-    let recipe = RecipeKeys::from_value(Value::Object(recipe))?;
+    let mut recipe = RecipeKeys::from_value(Value::Object(recipe))?;
+    if tool != Tool::Fleetune {
+        defaults::write_out(&mut recipe, folder);
+    }
     let model = recipe.model_name_or_path.as_ref().map(|name| folder.join(name));
     let mut imported = Imported { tool, recipe, ignored, warnings, refused };
     // Each command reports a model that cannot be read, once it has fetched it.

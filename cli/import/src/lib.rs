@@ -14,6 +14,7 @@
 mod axolotl;
 mod borrowed;
 mod data;
+mod defaults;
 pub mod detect;
 mod error;
 mod images;

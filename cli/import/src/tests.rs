@@ -185,6 +185,21 @@ pub(super) fn assert_refused(config: &str, cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn a_config_keeps_the_defaults_of_its_tool() {
+    let absent = "load_best_model_at_end: null; split_seed: null; sample_by: null";
+    assert_values(
+        AXOLOTL,
+        &[
+            ("seed: 7", absent),
+            ("val_set_size: 0.1; seed: 7", "load_best_model_at_end: false; split_seed: 7"),
+            ("val_set_size: 0.1; load_best_model_at_end: true", "load_best_model_at_end: true"),
+            ("datasets: [{path: book.txt, type: completion}]", "sample_by: line"),
+            ("datasets: [{path: data/notes.jsonl, type: completion}]", absent),
+        ],
+    );
+}
+
+#[test]
 fn configs_of_axolotl_become_valid_recipes() {
     assert_values(
         AXOLOTL,

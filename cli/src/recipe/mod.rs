@@ -41,6 +41,7 @@ mod text_reading;
 mod tools;
 mod trained_base;
 mod uploads;
+mod whole_text;
 
 pub(crate) use adapter_base::{BaseModel, ModelForJob, NamedWeights, base_path, names_adapter};
 pub(crate) use adapter_origin::{card_of_adapter, saved_card};
@@ -76,3 +77,4 @@ pub(crate) use text_reading::TextReading;
 pub(crate) use tools::start_tools;
 pub(crate) use trained_base::{TrainedBase, weights_of_training};
 pub(crate) use uploads::{Uploads, store_all};
+pub(crate) use whole_text::WholeText;

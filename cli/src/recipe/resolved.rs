@@ -29,7 +29,7 @@ use super::known_hashes::KnownHashes;
 use super::quantized_training::{QuantizedTraining, leaves_storage_open};
 use super::reward_models::Policy;
 use super::template::decoded_template;
-use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, encoders, python_project};
+use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, WholeText, encoders, python_project};
 use crate::Failure;
 use crate::output::{Output, trained_part};
 
@@ -49,6 +49,8 @@ pub(crate) struct ResolvedRecipe {
     pub(crate) spec: ModelSpec,
     /// Note that the recipe as written would have quantised a base that is never quantised again.
     pub(crate) unused_quantization: Option<String>,
+    /// Present if the recipe has got the keys for running text.
+    pub(crate) whole_text: Option<WholeText>,
     template: Option<PathBuf>,
     /// Whether a job gets that file as it is, also with a byte-order mark.
     sends_template_verbatim: bool,
@@ -74,6 +76,11 @@ impl ResolvedRecipe {
             .into_iter()
             .try_for_each(fleetune_serve::SchemaGrammars::check)?;
         let data = local_data(disk, &recipe, &disk.file_options(&recipe, &model.path)?)?;
+        let whole_text = WholeText::of(&recipe, &data, &disk.data)?;
+        let recipe = match whole_text {
+            Some(text) => Recipe::try_from(text.apply(recipe.keys().clone()))?.fit_model(&spec)?,
+            None => recipe,
+        };
         let vision = disk.vision(&recipe, (&model, &spec), &data)?;
         let recipe = recipe.with_vision(vision);
         let mut local_slots = recipe.input_slots();
@@ -101,12 +108,18 @@ impl ResolvedRecipe {
             model,
             spec,
             unused_quantization,
+            whole_text,
             local_slots,
         };
         if !run.keeps_inputs() {
             run.check_reward_models(disk)?;
         }
         Ok(run)
+    }
+
+    /// Returns the notes on what the run does differently than its recipe says.
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        self.unused_quantization.clone().into_iter().chain(self.whole_text.map(WholeText::note))
     }
 
     fn check_reward_models(&self, disk: &RecipeOnDisk) -> Result<(), Failure> {

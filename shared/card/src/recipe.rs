@@ -3,18 +3,31 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::inputs::{python_parts, written_recipe};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
 use fleetune_shared::recipe::settings::tools::{HasTools, Tool};
+use fleetune_shared::recipe::split::fixed_split_seed;
 use fleetune_shared::{Input, Recipe};
 use serde_json::{Map, Value, json};
 
 use crate::source::{Source, is_path_of_machine, last_part};
 
+/// Writes out the keys whose defaults depend on the edition, since a card names none.
+fn with_defaults_of_edition(mut keys: RecipeKeys) -> RecipeKeys {
+    if keys.holds_out_rows() {
+        keys.load_best_model_at_end = Some(keys.loads_best_model());
+    }
+    if keys.test_split_size.is_some() {
+        keys.split_seed = fixed_split_seed(&keys).or(keys.seed);
+    }
+    keys
+}
+
 /// Keys of a recipe that decide its result.
 pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
-    let mut keys = written_recipe(recipe.keys(), inputs)
+    let mut keys = with_defaults_of_edition(written_recipe(recipe.keys(), inputs))
         .without_secrets()
         .values_of(|key| !key.schedules() && !key.is_internal() && key.topic() != Topic::Sweep);
     let (slots, mut names) = (recipe.input_slots(), PublicNames::default());

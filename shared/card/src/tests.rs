@@ -32,8 +32,12 @@ fn a_recipe_names_the_step_that_validation_chose() {
         let totals = TrainSummary { steps: 16, ..TrainSummary::default() };
         card(&recipe, &[]).with_scores(ResultScores::of(&totals, false, None), &[]).markdown()
     };
-    assert!(text("load_best_model_at_end: true").contains("Validation chose step 16 for"));
-    assert!(!text("").contains("Validation chose"));
+    assert!(text("").contains("Validation chose step 16 for"));
+    for keys in ["load_best_model_at_end: false", "defaults_edition: 1"] {
+        let text = text(keys);
+        assert!(!text.contains("Validation chose"), "{text}");
+        assert!(text.contains("load_best_model_at_end: false"), "{text}");
+    }
 }
 
 #[test]

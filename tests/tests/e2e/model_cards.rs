@@ -8,7 +8,7 @@ use crate::hub::User;
 use crate::small_model::small_model;
 
 const KEYS: &str = "dataset_name: lab/talks\neval_dataset: lab/talks\neval_on_start: true\n\
-    eval_strategy: steps\neval_steps: 1\nlearning_rate: 1e-2";
+    eval_strategy: steps\neval_steps: 1\nlearning_rate: 1e-2\nload_best_model_at_end: false";
 
 #[track_caller]
 fn assert_has(text: &str, parts: &[&str]) {
@@ -131,7 +131,7 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
         format!("{recipe}\nname: s\ntest_split_size: 4\nsweep: {{parameters: {{seed: [1, 2]}}}}"),
     );
     user.says("sweep s.yaml --wait", true);
-    assert_has(&user.says("sweep show s", true), &["the validation rows differ (job 1; job 2)"]);
+    assert!(!user.says("sweep show s", true).contains("the validation rows differ"));
 
     for flags in
         ["1 --max-new-tokens 3 --score chrf", "2 --max-new-tokens 3", "2 --max-new-tokens 2"]

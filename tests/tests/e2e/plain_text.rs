@@ -80,6 +80,32 @@ fn init_says_what_a_row_of_text_is_and_finds_pairs() {
 
 #[test]
 #[ignore = "slow"]
+fn a_recipe_by_hand_learns_a_book_and_poems_whole() {
+    let lab = Lab::new();
+    let poem = |n| format!("The tide came in at {n},\nAnd left a zebra.\n");
+    fs::create_dir(lab.0.folder().join("poems")).unwrap();
+    (0..6).for_each(|n| lab.write(&format!("poems/{n}.txt"), &poem(n)));
+    lab.write("book.txt", &(0..30).map(|n| poem(n) + "\n").collect::<String>());
+    for data in ["poems", "book.txt"] {
+        lab.recipe("r", &json!({"dataset_name": data}));
+        lab.run("data check r.yaml", 0, ",\nAnd left a zebra");
+        lab.run(&format!("train r.yaml --out {data}.out"), 0, "each file is learned whole");
+    }
+    lab.write("other.txt", &poem(99));
+    lab.run("eval book.txt.out --data other.txt", 0, "each file is a row, as in training");
+    lab.run("train r.yaml --set packing=false --out lines", 1, "set `sample_by` to `line`");
+    lab.run("train r.yaml --set dataset_split=train[:9] --out lines", 1, "set `sample_by` to");
+    let lines = lab.json("train r.yaml --set sample_by=line --out lines");
+    assert_eq!(lines["summary"]["rows"], 60);
+
+    let sweep = json!({"parameters": {"r": [2]}});
+    lab.recipe("s", &json!({"dataset_name": "book.txt", "test_split_size": 1, "sweep": sweep}));
+    lab.json("sweep s.yaml --wait");
+    assert_eq!(lab.json("sweep best s")["recipe"]["sample_by"], "document");
+}
+
+#[test]
+#[ignore = "slow"]
 fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
     let mut lab = Lab(Sandbox::new(PROGRAM));
     lab.0.start_agent("desk", "1GiB");

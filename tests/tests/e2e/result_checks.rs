@@ -197,8 +197,7 @@ fn a_book_is_learned_in_blocks_of_which_some_are_held_out() {
     init(&lab, "book.txt --set eval_dataset=held.txt");
     lab.run("train recipe.yaml --out held", 0, "eval_loss");
 
-    // A recipe without the key keeps its lines.
-    lab.recipe("lines", &json!({"dataset_name": "book.txt"}));
+    lab.recipe("lines", &json!({"dataset_name": "book.txt", "sample_by": "line"}));
     assert_eq!(lab.json("train lines.yaml --out lines")["summary"]["rows"], 400);
 }
 

@@ -43,7 +43,6 @@ stages:
       num_train_epochs: 1
       per_device_train_batch_size: 8
       test_split_size: 64
-      split_seed: 42
       scorers: *sentiment
       eval_strategy: steps
       eval_steps: 8

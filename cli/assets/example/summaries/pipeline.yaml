@@ -28,7 +28,6 @@ stages:
       num_train_epochs: 1
       per_device_train_batch_size: 4
       test_split_size: 0.2
-      split_seed: 42
       scorers: *score
       eval_max_new_tokens: 32
   test: {eval: test.csv, of: dpo}

@@ -84,6 +84,7 @@ impl Check {
         disk.file.require_standalone().map_err(Failure::usage)?;
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        planned.whole_text.iter().for_each(|text| context.output.note(&text.note()));
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
         let mut checker = Checker::new(&context.output);
         if let Err(error) = checker.preflight.weights(&order) {

@@ -138,10 +138,10 @@ impl Submitter {
         if let Some(warning) = run.files_left_behind().filter(|it| self.warned.insert(it.clone())) {
             self.checker.warn(&warning);
         }
-        if let Some(note) =
-            run.unused_quantization.clone().filter(|it| self.warned.insert(it.clone()))
-        {
-            self.output.note(&note);
+        for note in run.notes() {
+            if self.warned.insert(note.clone()) {
+                self.output.note(&note);
+            }
         }
         run.python.iter().try_for_each(|project| self.announce(project))?;
         self.lacks_dtype |= !run.recipe.keys().names_dtype();

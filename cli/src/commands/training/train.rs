@@ -107,7 +107,7 @@ impl Train {
         if begun.is_none() {
             check_local_run(&planned, &context.output)?;
         }
-        planned.unused_quantization.iter().for_each(|note| context.output.note(note));
+        planned.notes().for_each(|note| context.output.note(&note));
         let device = self.device.resolve(&context.output);
         let (written, mut fallback) = (planned.clone(), None);
         let mut planned = match begun {

@@ -19,9 +19,7 @@ function outlook({ prospect, gpus, expected_start_ms }) {
 // A trial can have the weights of an early step, which a copy of its recipe does not state.
 function keptStep(job, scores) {
   if (!job.sweep || !scores || !(scores.step < job.steps_total)) return false;
-  const kept = JSON.parse(job.recipe_json).load_best_model_at_end
-    ? "The copy keeps its own best weights, as long as it has a validation set and `load_best_model_at_end`."
-    : "The copy does not end there, and keeps its last weights.";
+  const kept = "The copy does not end there. It keeps its own best or last weights, by `load_best_model_at_end`.";
   return html`<p class="reason wait" id="kept-step">Job ${job.id} has the weights of step ${number(scores.step)} of ${number(job.steps_total)}. ${prose(kept)}
     <code>fleetune sweep best ${job.sweep}</code> gives the best trial's recipe with its length.</p>`;
 }

@@ -53,7 +53,7 @@ use self::image_cells::ImageReader;
 use self::image_columns::ImageColumns;
 use self::lines::Lines;
 use self::quoting::Finding;
-use self::running_text::PlainText;
+use self::running_text::{PlainText, TextFiles};
 use self::spellings::Spellings;
 use crate::file::refusal;
 use crate::stored::RowRules;
@@ -119,12 +119,15 @@ pub struct RowFiles {
     pub(crate) guesses_encoding: bool,
     /// Whether quotation marks enclose the cells of tables. `None` detects it.
     quoting: Option<bool>,
+    /// See [`options::FileOptions::keeps_joined_rows`].
+    keeps_joined_rows: bool,
     /// First clear evidence that a table quotes no cells.
     unquoted: Option<String>,
     /// Part of a file of plain text that is a row. `None` also looks for a table and for JSON.
     sample_by: Option<SampleBy>,
     /// Present once a file was read as plain text.
     plain_text: Option<PlainText>,
+    text_files: TextFiles,
     /// Whether rows of JSON have their [`Spellings`] attached.
     keeps_spellings: bool,
     notes: Vec<String>,
@@ -272,7 +275,7 @@ fn text_rows(
     if let Some(why) = why_no_text(peek(&mut unpacked, path)?) {
         return Err(refusal(path, why));
     }
-    let RowFiles { named, quoting, sample_by, keeps_spellings, .. } = *files;
+    let RowFiles { named, quoting, sample_by, keeps_spellings, keeps_joined_rows, .. } = *files;
     let decoding = files.with_same_encoding();
     let is_unquoted = quoting == Some(false);
     let detects_quoting = quoting.is_none() && rules.settings().detects_quoting;
@@ -289,13 +292,14 @@ fn text_rows(
         return coco.rows(path, images.map(|it| it.base.as_path()), take);
     }
     let reader = BufReader::with_capacity(HEAD_BYTES, Cursor::new(&head).chain(decoded));
-    let (mut header, mut doubt, mut plain_text) = (None, None, None);
+    let (mut header, mut doubt, mut is_plain_text) = (None, None, false);
     let finding: OnceCell<Option<Finding>> = OnceCell::new();
     let mut table = |reader, dialect: csv::Dialect| {
         header = dialect.header_notice(path);
         let quotes = || {
             let find = || Finding::of(|| reopen(path, &decoding), dialect);
-            !(detects_quoting && finding.get_or_init(find).is_some_and(Finding::ends_quoting))
+            let ends_quoting = |it: Finding| it.ends_quoting(keeps_joined_rows);
+            !(detects_quoting && finding.get_or_init(find).is_some_and(ends_quoting))
         };
         csv::rows(path, reader, dialect, &quotes, &mut |row| {
             doubt = doubt.take().or_else(|| dialect.doubtful_number(row.as_ref().ok()?));
@@ -303,7 +307,7 @@ fn text_rows(
         })
     };
     let mut text = |reader, take: &mut Take<'_>| {
-        plain_text = Some(PlainText::of(path, &head, sample_by));
+        is_plain_text = true;
         match sample_by.unwrap_or(SampleBy::Line) {
             SampleBy::Line => lines::plain_text(path, reader, Lines::of(&head), take),
             unit => running_text::rows(path, reader, Lines::of(&head), unit, take),
@@ -327,9 +331,11 @@ fn text_rows(
         },
         _ => json::rows(path, reader, Lines::of(&head), keeps_spellings, take),
     };
+    let plain_text = is_plain_text.then(|| files.text_files.add(path, &head, sample_by));
     files.plain_text = PlainText::of_both(files.plain_text.take(), plain_text);
     let finding = finding.into_inner().flatten();
-    for notice in [header, finding.map(|it| it.notice(path)), doubt].into_iter().flatten() {
+    let of_quoting = finding.map(|it| it.notice(path, keeps_joined_rows));
+    for notice in [header, of_quoting, doubt].into_iter().flatten() {
         files.note(notice.to_string());
     }
     if let Some(finding) = finding.filter(|it| it.is_clear()) {

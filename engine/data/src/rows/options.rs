@@ -20,6 +20,9 @@ pub struct FileOptions {
     pub guesses_encoding: bool,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
+    /// Whether a table that clearly quotes no cells is still read with quoting if it can be, as in work that
+    /// a release up to 0.8.0 began.
+    pub keeps_joined_rows: bool,
     /// Part of a file of plain text that is a row.
     pub sample_by: Option<SampleBy>,
     /// Columns with images.
@@ -36,6 +39,7 @@ impl FileOptions {
             encoding: keys.dataset_encoding.clone(),
             guesses_encoding: keys.guesses_encoding(),
             quoting: keys.dataset_quoting,
+            keeps_joined_rows: keys.keeps_joined_rows(),
             sample_by: keys.sample_by,
             images: ImageColumns::of_keys(keys),
             image_folder: keys.image_folder.clone(),
@@ -94,6 +98,7 @@ impl FileOptions {
         Ok(RowFiles {
             guesses_encoding: self.guesses_encoding,
             quoting: self.quoting,
+            keeps_joined_rows: self.keeps_joined_rows,
             sample_by: self.sample_by,
             images,
             image_folder: self.image_folder.as_deref().map(with_home),

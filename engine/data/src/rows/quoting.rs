@@ -60,9 +60,10 @@ impl Finding {
         }
     }
 
-    /// Returns whether the file is read without quoting. One that can be read with it keeps its rows.
-    pub(super) fn ends_quoting(self) -> bool {
-        matches!(self, Self::Refused { .. })
+    /// Returns whether the file is read without quoting. With `keeps_joined_rows`, only one is that
+    /// cannot be read otherwise.
+    pub(super) fn ends_quoting(self, keeps_joined_rows: bool) -> bool {
+        matches!(self, Self::Refused { .. }) || self.is_clear() && !keeps_joined_rows
     }
 
     pub(super) fn is_clear(self) -> bool {
@@ -84,12 +85,16 @@ impl Finding {
         }
     }
 
-    pub(super) fn notice(self, path: &Path) -> Notice {
+    pub(super) fn notice(self, path: &Path, keeps_joined_rows: bool) -> Notice {
         let evidence = self.evidence(path);
         match self {
             Self::Refused { .. } => Notice::note(format!(
                 "{evidence}, so all quotation marks are read as text; `dataset_quoting: true` \
                  refuses such a file"
+            )),
+            Self::Joined { .. } if self.ends_quoting(keeps_joined_rows) => Notice::note(format!(
+                "{evidence}, so all quotation marks are read as text; `dataset_quoting: true` \
+                 joins the lines"
             )),
             Self::Joined { .. } => Notice::warning(format!(
                 "{evidence}; {NO_QUOTING}, or else set `dataset_quoting: true`"

@@ -16,10 +16,14 @@ struct Read {
 }
 
 fn read(name: &str, bytes: impl AsRef<[u8]>, quoting: Option<bool>) -> Result<Read, String> {
+    read_with(name, bytes, &FileOptions { quoting, ..FileOptions::default() })
+}
+
+fn read_with(name: &str, bytes: impl AsRef<[u8]>, options: &FileOptions) -> Result<Read, String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join(name);
     std::fs::write(&path, bytes).unwrap();
-    let mut reader = FileOptions { quoting, ..FileOptions::default() }.reader().unwrap();
+    let mut reader = options.reader().unwrap();
     let mut rows = Vec::new();
     let end = reader.for_each_row(&path, |row| {
         rows.push(Value::Object(row.columns));
@@ -46,11 +50,13 @@ fn a_file_that_only_reads_without_quoting_is_read_so() {
 }
 
 #[test]
-fn a_cell_over_complete_rows_stays_with_a_warning() {
+fn a_cell_over_complete_rows_stays_only_in_stored_work() {
     let text = "sentence\tlabel\nfine\ta\n\"so it goes\tb\nlost\ta\nof 15\"\tb\n";
     let found = read("a.tsv", text, None).unwrap();
-    assert!(found.rows.len() == 2 && found.is_clearly_unquoted, "{found:?}");
-    assert!(found.notes.starts_with("warning: "), "{found:?}");
+    assert!(found.rows.len() == 4 && !found.notes.contains("warning"), "{found:?}");
+    let stored = FileOptions { keeps_joined_rows: true, ..FileOptions::default() };
+    let found = read_with("a.tsv", text, &stored).unwrap();
+    assert!(found.rows.len() == 2 && found.notes.starts_with("warning: "), "{found:?}");
     assert!(found.notes.contains("line 3: quotation marks make one row of 3 lines"), "{found:?}");
     for (quoting, rows) in [(true, 2), (false, 4)] {
         let found = read("a.tsv", text, Some(quoting)).unwrap();

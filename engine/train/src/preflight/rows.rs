@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_data::rows::running_text::RunningText;
 use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -151,12 +152,19 @@ impl RowChecks {
 
     /// Refuses unusable data. Returns the refusal instead if unread rows could avert it.
     fn doubt(&mut self, run: Run<'_>, rows: &Rows) -> Result<Option<String>> {
+        let keys = run.recipe.keys();
+        if let Some(text) = RunningText::learned_by_lines(keys, &run.order.data.sets.concat())? {
+            return Err(text.refusal().into());
+        }
         let data = match &rows.loaded {
             Ok(loaded) => &loaded.data,
             Err(why) if rows.is_inconclusive => return Ok(Some(why.clone())),
             Err(why) => return Err(EngineError::input(why)),
         };
         let checks = [self.rewards(run, rows)?, self.scorers(run, rows)?];
+        if keys.default_since(2, true, false) {
+            checks.iter().flatten().try_for_each(RewardCheck::refuse_decimal_commas)?;
+        }
         let tried = checks.iter().flatten().try_for_each(RewardCheck::require_success);
         match tried.and_then(|()| check_prompts(data, run.recipe)) {
             Err(error) if rows.is_partial && error.kind() == FailureKind::Input => {

@@ -221,6 +221,11 @@ impl RewardCheck {
         })
     }
 
+    /// Refuses a column of numbers with decimal commas, which a scorer would read as lists.
+    pub(crate) fn refuse_decimal_commas(&self) -> Result<()> {
+        self.references.decimal_commas().map_or(Ok(()), |why| Err(EngineError::input(why)))
+    }
+
     /// Checks that no reward failed.
     ///
     /// # Errors

@@ -20,6 +20,8 @@ struct Tried {
     unread: Vec<String>,
     /// Description of each cell such as `2,5`.
     with_comma: Vec<String>,
+    /// Whether a cell has LaTeX or brackets. Among such results, `2,5` is a list.
+    has_formulas: bool,
 }
 
 impl References {
@@ -37,16 +39,29 @@ impl References {
         let described = format!("`{cell:.40}` in the column `{column}` of {place}");
         let is_text = matches!(reward.kind, ScorerKind::Builtin(Builtin::ExactMatch { .. }));
         tried.cells += 1;
+        tried.has_formulas |= cell.contains(['\\', '^', '(']);
+        if !is_text && has_decimal_comma(&cell) {
+            tried.with_comma.push(described.clone());
+        }
         if !is_scored {
             tried.unread.push(described);
-        } else if !is_text && has_decimal_comma(&cell) {
-            tried.with_comma.push(described);
         }
+    }
+
+    /// Returns the refusal of the first column that has plain numbers with decimal commas.
+    pub(super) fn decimal_commas(&self) -> Option<String> {
+        self.0.iter().filter(|(_, tried)| !tried.has_formulas).find_map(|(title, tried)| {
+            let first = tried.with_comma.first()?;
+            Some(format!(
+                "{title} would misread {first}; write numbers like 1234.5, and a list with a space \
+                 after each comma"
+            ))
+        })
     }
 
     /// Returns the first cell of each kind, with the share of its kind.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.iter().flat_map(|(title, Tried { cells, unread, with_comma })| {
+        self.0.iter().flat_map(|(title, Tried { cells, unread, with_comma, .. })| {
             let share = |some: &[_]| format!("{} of the {cells} tried rows", some.len());
             let unread = unread.first().map(|first| {
                 format!(

@@ -14,7 +14,7 @@ pub(crate) const OPTIMIZER: &str = "optimizer.safetensors";
 
 impl Run<'_> {
     /// Writes a checkpoint and deletes the oldest ones above the limit. Keeps the best checkpoint
-    /// if the recipe restores the best model.
+    /// if the recipe asks for it.
     pub(super) fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });

@@ -56,9 +56,10 @@ impl Run<'_> {
         self.state.best_metric.should_stop_early(&self.setup.recipe.evaluation)
     }
 
-    /// Returns the step of the best model, if the recipe restores it.
+    /// Returns the step of the best model, if that gets a checkpoint of its own. By default it gets
+    /// none, since every later checkpoint has its weights.
     pub(super) fn best_step(&self) -> Option<u64> {
-        let restores = self.setup.recipe.evaluation.best.load_at_end;
-        self.state.best_metric.best.filter(|_| restores).map(|mark| mark.step)
+        let is_asked = self.setup.recipe.keys().load_best_model_at_end == Some(true);
+        self.state.best_metric.best.filter(|_| is_asked).map(|mark| mark.step)
     }
 }

@@ -74,7 +74,7 @@ fn loss_of(folder: &Path) -> f64 {
 
 #[test]
 fn evaluation_runs_periodically_and_at_the_end() {
-    let scenario = scenario(json!({"max_steps": 5}));
+    let scenario = scenario(json!({"max_steps": 5, "load_best_model_at_end": false}));
     let summary = scenario.run().0.unwrap();
     let (asked, lines) = evaluations(&scenario);
     assert_eq!(lines, 5, "one line for each step, evaluated or not");
@@ -129,12 +129,19 @@ fn a_run_ends_early_with_its_best_model() {
 }
 
 #[test]
-fn without_asking_for_the_best_the_last_model_is_the_result() {
-    let scenario = scenario(json!({"max_steps": 12}));
-    let summary = scenario.run().0.unwrap();
-    let best = summary.best.unwrap();
-    assert!(best.step < 12, "the validation loss increases in the end");
-    assert!(loss_of(&scenario.order.out) > best.value);
+fn the_best_model_is_the_result_unless_the_recipe_or_its_edition_wants_the_last() {
+    for (mut keys, is_best) in [
+        (json!({"save_steps": 500}), true),
+        (json!({"load_best_model_at_end": false}), false),
+        (json!({"defaults_edition": 1}), false),
+    ] {
+        keys["max_steps"] = json!(12);
+        let scenario = scenario(keys);
+        let best = scenario.run().0.unwrap().best.unwrap();
+        assert!(best.step < 12, "the validation loss increases in the end");
+        assert_eq!(loss_of(&scenario.order.out) < best.value * (1.0 + 1e-5), is_best);
+        assert!(!is_best || !scenario.has(&format!("checkpoint-{}", best.step)));
+    }
 }
 
 #[test]

@@ -352,7 +352,7 @@ fn held_out_rows_are_evaluated_and_not_trained_on() {
 fn a_paused_run_continues_as_if_it_had_never_paused() {
     let recipe = json!({
         "max_steps": 9, "test_split_size": 4, "r": 4, "eval_strategy": "steps", "eval_steps": 100,
-        "lr_scheduler_type": "cosine",
+        "lr_scheduler_type": "cosine", "load_best_model_at_end": false,
     });
     let whole = Scenario::tiny(recipe.clone());
     let (summary, watch) = whole.run();

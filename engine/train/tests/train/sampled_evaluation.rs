@@ -43,6 +43,7 @@ fn scenario(more: &Value) -> Scenario {
         "task": "dpo", "dataset_format": null, "max_length": 64, "max_steps": 2,
         "learning_rate": 1e-2, "per_device_train_batch_size": 2, "eval_dataset": "rows.jsonl",
         "eval_steps": 1, "scorers": ["json"], "eval_max_new_tokens": 6, "eval_do_sample": true,
+        "load_best_model_at_end": false,
     });
     keys.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     let mut run = Scenario::new(&fixture("models/tiny-llama"), Path::new(""), keys);

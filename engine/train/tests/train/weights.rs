@@ -77,7 +77,11 @@ fn the_weights_of_a_checkpoint_are_the_result_of_a_run_that_ends_there() {
     let whole = json!({"use_peft": false, "load_best_model_at_end": true});
     for (model, keys) in [
         ("models/tiny-llama", json!({"r": 2})),
-        ("models/tiny-llama", json!({"r": 2, "init_lora_weights": "pissa"})),
+        ("models/tiny-llama", json!({"r": 2, "load_best_model_at_end": false})),
+        (
+            "models/tiny-llama",
+            json!({"r": 2, "init_lora_weights": "pissa", "load_best_model_at_end": false}),
+        ),
         ("models/tiny-llama", whole.clone()),
         ("families/gpt_oss-tied/model", whole),
     ] {
@@ -102,8 +106,9 @@ fn the_weights_of_a_checkpoint_are_the_result_of_a_run_that_ends_there() {
 }
 
 #[test]
-fn the_best_whole_model_is_kept_only_on_request_and_stored_once() {
-    let plain = scenario("models/tiny-llama", &json!({"use_peft": false}));
+fn the_best_whole_model_is_kept_only_as_a_result_and_stored_once() {
+    let keys = json!({"use_peft": false, "load_best_model_at_end": false});
+    let plain = scenario("models/tiny-llama", &keys);
     stop(&plain, 3);
     assert_eq!(saved(&plain, 3).weights(Weights::Best), None);
     assert!(!plain.has("checkpoint-3/latest.model.safetensors"));

@@ -88,8 +88,8 @@ pub struct RecipeKeys {
     /// Training rows to hold out as the validation set instead: a fraction below 1, or their
     /// number. Rows that share a prompt stay on one side unless they are too many, so the number can differ.
     pub test_split_size: Option<f64>,
-    /// Seed with which `test_split_size` draws its rows, and the rest are mixed. With it, runs of
-    /// every `seed` are measured on the same rows. Default: `seed`.
+    /// Seed with which `test_split_size` draws its rows, and the rest are mixed. Default 42, so
+    /// that runs of every `seed` are measured on the same rows.
     pub split_seed: Option<u64>,
     /// Most rows of `eval_dataset` to use: a random sample, which is the same for every `seed`.
     pub max_eval_samples: Option<u64>,
@@ -99,11 +99,11 @@ pub struct RecipeKeys {
     /// files that are not UTF-8 or UTF-16. Default: such a file is refused.
     pub dataset_encoding: Option<String>,
     /// Whether quotation marks enclose the cells of CSV and TSV files. `false` reads them as text
-    /// and each line as a row, as GLUE's files need. Default: true, unless a file can be read only
-    /// without quoting.
+    /// and each line as a row, as GLUE's files need. Default: true, unless a file clearly quotes
+    /// no cells.
     pub dataset_quoting: Option<bool>,
-    /// Part of a `.txt` or `.md` file that is a row, as in `datasets`. [Running text](data-formats.md#running-text)
-    /// needs `document`. Default `line`, unless the file is a table or JSON.
+    /// Part of a `.txt` or `.md` file that is a row, as in `datasets`. Default `document` for
+    /// [running text](data-formats.md#running-text), and else `line`, unless the file is a table or JSON.
     pub sample_by: Option<SampleBy>,
     /// Folder that the paths of images are relative to. It is absolute, or relative to each file of
     /// rows and not to the recipe. Default: the folder of that file.
@@ -677,7 +677,9 @@ pub struct RecipeKeys {
     /// decode at a time, which the memory estimate includes. Without this key, a GPU decodes as many as
     /// the run's memory holds, up to 64.
     pub per_device_eval_batch_size: Option<u64>,
-    /// Return the best checkpoint instead of the last step. Default false.
+    /// Return the weights of the best evaluation instead of the last step's. Default true if the run
+    /// evaluates on a validation set. Writing `true` also saves and keeps a checkpoint of the best step, as
+    /// in transformers.
     pub load_best_model_at_end: Option<bool>,
     /// Metric that selects the best checkpoint. Default `eval_reward` for tasks with `rewards`,
     /// else that of the first of `scorers`, else `eval_loss`.

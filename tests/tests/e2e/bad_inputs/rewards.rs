@@ -79,11 +79,16 @@ fn a_reference_that_is_no_number_is_named() {
 }
 
 #[test]
-fn numbers_of_a_table_with_decimal_commas_get_warnings() {
+fn numbers_with_decimal_commas_are_refused_unless_they_are_lists() {
     let folder = folder("rewards: [accuracy_reward]", "");
     fs::write(folder.path().join("t.csv"), "question;solution\nA?;2,5\nB?;12.500\n").unwrap();
-    let said = says(&folder, &format!("{CHECK} --set dataset_name=t.csv"), true);
+    let check = format!("{CHECK} --set dataset_name=t.csv");
+    let said = says(&folder, &check, false);
+    assert!(said.contains("would misread `2,5`"), "{said}");
+    let said = says(&folder, &format!("{check} --set defaults_edition=1"), true);
     assert!(said.contains("reads `2,5`") && said.contains("line 3: in `12.500`"), "{said}");
+    fs::write(folder.path().join("t.csv"), "question;solution\nA?;2,5\nB?;\\sqrt2\n").unwrap();
+    says(&folder, &check, true);
 }
 
 #[test]

@@ -59,7 +59,10 @@ pub(super) const ROWS: &[Case] = &[
         "max_eval_samples=2 stratify_by_column=label predict_with_generate=true \
         eval_max_new_tokens=4",
     ],
-    ["dataset_name=book.txt", "sample_by=paragraph check_result=true fan_in_fan_out=true"],
+    [
+        "dataset_name=book.txt sample_by=line",
+        "sample_by=paragraph check_result=true fan_in_fan_out=true",
+    ],
     ["dataset_name=labels.jsonl", "dataset_text_field=body dataset_format=text max_samples=4"],
     [
         "dataset_name=labels.jsonl",

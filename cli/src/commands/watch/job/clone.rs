@@ -101,7 +101,7 @@ fn keep_length(
     if recipe.holds_out_rows() && !changed.holds_out_rows() {
         return length.apply_to(recipe, changes, &origin, output);
     }
-    let kept = if changed.load_best_model_at_end == Some(true) { "best" } else { "last" };
+    let kept = if changed.loads_best_model() { "best" } else { "last" };
     output.note(&format!(
         "{origin} {length}; the clone does not stop at that step, and keeps its own {kept} \
          weights; `fleetune sweep best` gives the best trial's recipe with its length"

@@ -32,6 +32,12 @@ impl Edition {
         self.default_since(2, false, true)
     }
 
+    /// Returns whether a table that clearly quotes no cells is still read with quoting, which joins rows.
+    #[must_use]
+    pub fn keeps_joined_rows(self) -> bool {
+        self.default_since(2, false, true)
+    }
+
     /// Returns the value of a recipe's `defaults_edition`. The newest edition is not written out.
     #[must_use]
     pub fn key_value(self) -> Option<u64> {

@@ -21,7 +21,7 @@ use encoding_rs::WINDOWS_1252;
 pub use self::edition::Edition;
 pub use self::evaluation::EvalDefaults;
 use super::keys::{Key, Topic};
-use super::{Recipe, RecipeError, RecipeKeys};
+use super::{EvalStrategy, Recipe, RecipeError, RecipeKeys};
 use crate::text::encoding_named;
 
 impl RecipeKeys {
@@ -35,6 +35,19 @@ impl RecipeKeys {
     #[must_use]
     pub fn guesses_encoding(&self) -> bool {
         self.edition().guesses_encoding()
+    }
+
+    /// Returns whether a table that clearly quotes no cells is still read with quoting, which joins rows.
+    #[must_use]
+    pub fn keeps_joined_rows(&self) -> bool {
+        self.edition().keeps_joined_rows()
+    }
+
+    /// Returns the value in effect of `load_best_model_at_end`.
+    #[must_use]
+    pub fn loads_best_model(&self) -> bool {
+        let evaluates = self.holds_out_rows() && self.eval_strategy != Some(EvalStrategy::No);
+        self.load_best_model_at_end.unwrap_or(self.default_since(2, evaluates, false))
     }
 
     /// Returns whether one recipe guesses the encoding and the other writes Windows-1252 under `key`.

@@ -24,6 +24,33 @@ fn the_edition_alone_changes_neither_a_lineage_nor_whether_a_run_resumes() {
 }
 
 #[test]
+fn new_work_splits_alike_for_every_seed() {
+    let seed = |own: &str, edition| {
+        crate::recipe::split::split_seed(&keys(own, edition).into_accepted().unwrap())
+    };
+    let own = "test_split_size: 2\nseed: 7";
+    assert_eq!([seed(own, NEWEST), seed(own, FIRST)], [42, 7]);
+    assert_eq!(seed(&format!("{own}\nsplit_seed: 7"), NEWEST), 7);
+    assert_eq!(seed("seed: 7", NEWEST), 7, "without a split, `seed` mixes the rows");
+    assert!(keys(own, FIRST).differing_keys(&keys(own, NEWEST)).contains("split_seed"));
+}
+
+#[test]
+fn new_work_that_evaluates_returns_its_best_weights() {
+    for (own, edition, expected) in [
+        ("eval_dataset: e", NEWEST, true),
+        ("test_split_size: 2", NEWEST, true),
+        ("eval_dataset: e", FIRST, false),
+        ("", NEWEST, false),
+        ("eval_dataset: e\neval_strategy: 'no'", NEWEST, false),
+        ("eval_dataset: e\nload_best_model_at_end: false", NEWEST, false),
+    ] {
+        let recipe = keys(own, edition).into_accepted().unwrap();
+        assert_eq!(recipe.evaluation.best.load_at_end, expected, "{own}");
+    }
+}
+
+#[test]
 fn a_recipe_names_only_an_earlier_edition() {
     let read = |edition: u64| RecipeKeys::read(&format!("defaults_edition: {edition}"));
     assert_eq!(read(FIRST.0).unwrap().edition(), FIRST);

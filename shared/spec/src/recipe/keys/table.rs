@@ -76,7 +76,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
             aliases = &["val_set_size", "val_size"];
         split_seed: Training Rows HoldsOut
-            => it.keys().test_split_size.and(it.keys().split_seed);
+            => it.keys().test_split_size.and(crate::recipe::split::fixed_split_seed(it.keys()));
         max_eval_samples: Evaluation Rows HoldsOut;
         stratify_by_column: Training Rows Text Names HoldsOut;
         dataset_encoding: Training Generation Rows Text;

@@ -358,7 +358,7 @@ pub(super) fn evaluation(
             65_536,
         )?,
         best: BestModel {
-            load_at_end: file.load_best_model_at_end.unwrap_or(false),
+            load_at_end: file.loads_best_model(),
             greater_is_better: file.greater_is_better.unwrap_or(greater_is_better(&metric)),
             metric,
         },
