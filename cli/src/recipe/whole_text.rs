@@ -2,7 +2,8 @@
 //!
 //! They are written into the recipe, so that its job, its card and its evaluations read the text alike.
 
-use fleetune_data::rows::running_text::{BLOCK_TOKENS, RunningText};
+use fleetune_data::rows::running_text::BLOCK_TOKENS;
+use fleetune_data::rows::trained_text::RunningText;
 use fleetune_shared::recipe::sample_by::SampleBy;
 use fleetune_shared::recipe::{DataFormat, PackingStrategy, RecipeKeys};
 use fleetune_shared::{DataFiles, Recipe};

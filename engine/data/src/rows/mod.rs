@@ -34,6 +34,7 @@ pub mod spellings;
 mod stored;
 mod survey;
 pub(crate) mod table;
+pub mod trained_text;
 pub(crate) mod workbook;
 
 use std::cell::OnceCell;

@@ -6,15 +6,11 @@ use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
 use fleetune_spec::recipe::sample_by::SampleBy;
-use fleetune_spec::recipe::{FinetuningTask, RecipeKeys};
 use serde_json::Map;
 
 use super::lines::{Lines, text_of};
-use super::options::FileOptions;
-use super::{
-    FileRow, Next, ROW_BYTES_MAX, Take, decode, extension, may_be_plain_text, refusal, unreadable,
-};
-use crate::{BasicError, Result};
+use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, extension, refusal, unreadable};
+use crate::Result;
 
 /// Size from which a paragraph or document ends with its current line, and the rest is another row.
 /// Tokenising a text takes about a hundred times its size in memory.
@@ -25,8 +21,6 @@ pub const BLOCK_TOKENS: u64 = 512;
 const SHORT_BYTES_MAX: usize = 8 << 10;
 /// Fewest short texts that are a collection, and not the shards of a list.
 const SHORT_TEXTS_MIN: usize = 4;
-/// Most files whose beginnings decide whether a data set is running text.
-const JUDGED_FILES_MAX: usize = 100;
 /// Fewest bytes of a single line that is more than an example.
 const ONLY_LINE_BYTES_MIN: usize = 2000;
 /// Fewest words of a line that was wrapped.
@@ -68,56 +62,8 @@ impl TextFiles {
         PlainText { unit: unit.unwrap_or(SampleBy::Line), running: is_running.then(|| path.into()) }
     }
 
-    fn has(&self, path: &Path) -> bool {
+    pub(super) fn has(&self, path: &Path) -> bool {
         self.short.contains(path) || self.others.contains(path)
-    }
-}
-
-/// Running text among the training files of a recipe that names no `sample_by`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RunningText {
-    /// First file that shows it.
-    pub path: PathBuf,
-    /// Whether all files are plain text.
-    pub is_all_data: bool,
-}
-
-impl RunningText {
-    /// Returns whether a recipe must not learn running text as it is. The first edition learns its lines.
-    #[must_use]
-    pub fn needs_unit(keys: &RecipeKeys) -> bool {
-        keys.default_since(2, true, false)
-            && keys.sample_by.is_none()
-            && keys.task.unwrap_or_default() == FinetuningTask::Sft
-    }
-
-    /// Finds running text among the training `files`, if the recipe [needs a unit](Self::needs_unit).
-    ///
-    /// # Errors
-    /// If the first row of a text file cannot be read.
-    pub fn learned_by_lines(keys: &RecipeKeys, files: &[PathBuf]) -> Result<Option<Self>> {
-        let texts = Vec::from_iter(files.iter().filter(|path| may_be_plain_text(path)));
-        if texts.is_empty() || !Self::needs_unit(keys) {
-            return Ok(None);
-        }
-        let mut reader = FileOptions::of(keys).reader()?;
-        let mut is_all_data = texts.len() == files.len();
-        for path in texts.into_iter().take(JUDGED_FILES_MAX) {
-            reader.for_each_row(path, |_| Ok(Next::Stop))?;
-            is_all_data &= reader.text_files.has(path);
-        }
-        Ok(reader.plain_text.and_then(|it| it.running).map(|path| Self { path, is_all_data }))
-    }
-
-    /// Returns the error of a recipe that would learn it by lines.
-    #[must_use]
-    pub fn refusal(&self) -> BasicError {
-        refusal(
-            &self.path,
-            "looks like running text, but each line would be learned without the text before it; \
-             set `sample_by` to `line`, to `paragraph`, or to `document` with `packing: true` and \
-             `packing_strategy: bfd_split`",
-        )
     }
 }
 
@@ -313,22 +259,6 @@ mod tests {
         let (poem, list) = ("The tide came in,\nAnd left.\n", "A joke. It ends.\n".repeat(900));
         assert!(is_running(&[poem; 4]) && !is_running(&[poem; 3]));
         assert!(!is_running(&["One line.\n"; 9]) && !is_running(&[list.as_str(); 9]));
-    }
-
-    #[test]
-    fn only_new_work_without_a_unit_must_not_learn_a_book_by_lines() {
-        let folder = tempfile::tempdir().unwrap();
-        let [book, rows] = ["book.txt", "rows.jsonl"].map(|name| folder.path().join(name));
-        std::fs::write(&book, "First:\nWe go.\n\n".repeat(5)).unwrap();
-        let found = |keys: &str, files: &[PathBuf]| {
-            let found = RunningText::learned_by_lines(&RecipeKeys::read(keys).unwrap(), files);
-            found.unwrap().map(|it| it.is_all_data)
-        };
-        let files = [book, rows];
-        assert_eq!([found("r: 4", &files[..1]), found("r: 4", &files)], [Some(true), Some(false)]);
-        for keys in ["sample_by: line", "defaults_edition: 1", "task: grpo"] {
-            assert_eq!(found(keys, &files), None, "{keys}");
-        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_data::rows::running_text::RunningText;
+use fleetune_data::rows::trained_text::RunningText;
 use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_rewards::tools::toolbox::Toolbox;
