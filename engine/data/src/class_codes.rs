@@ -1,9 +1,8 @@
 //! Translation of a file's numbered classes to those of a training, by the names that the file stores.
 //!
-//! Test rows, validation rows and the rows of `generate` are translated. Training rows only get a
-//! warning, because their tokens must stay those of earlier versions.
+//! Runs that a release up to 0.8.0 began keep the codes of their training rows, and get a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
@@ -14,6 +13,7 @@ use serde_json::{Map, Value};
 
 use crate::Result;
 use crate::rows::features::{ClassNames, stored_class_names};
+use crate::stored::RowRules;
 
 /// Most characters of a list of names in a message.
 const NAMES_CHARS_MAX: usize = 80;
@@ -30,8 +30,57 @@ pub(crate) fn layout_of(settings: &DataSettings) -> RowLayout {
     settings.inherited.as_deref().cloned().unwrap_or_else(|| settings.prompting().layout)
 }
 
-/// Returns the layout that a training on `sets` gives its result: the first file that stores names
-/// decides what the codes mean.
+/// Returns the layout to whose codes a training translates the files of `sets`, and which its result
+/// keeps; `None` for a generation, and if `rules` translate no training rows.
+pub(crate) fn common_layout(
+    settings: &DataSettings,
+    sets: &[Vec<PathBuf>],
+    rules: RowRules,
+) -> Result<Option<RowLayout>> {
+    if settings.generates || !rules.settings().mends_rows {
+        return Ok(None);
+    }
+    let (mut layout, mut seen) = (layout_of(settings), BTreeSet::new());
+    if names_answer(&layout) {
+        for path in sets.iter().flatten() {
+            for (column, names) in stored_class_names(path)? {
+                let is_first = seen.insert(column.clone());
+                add_classes(&mut layout, column, names, is_first);
+            }
+        }
+    }
+    Ok(Some(layout))
+}
+
+/// Adds the `names` that a file stores for a column to a layout. Known classes keep their codes, and new ones
+/// follow them. The first file with that column decides the codes if the layout knows none of its classes.
+fn add_classes(layout: &mut RowLayout, column: String, names: Vec<String>, is_first: bool) {
+    let has_id2label = layout.id2label.as_ref().is_some_and(|it| !it.is_empty());
+    if let Some(known) = layout.class_names.as_mut().and_then(|all| all.get_mut(&column)) {
+        let new = new_names(&names, known);
+        if new.len() < names.len() {
+            known.extend(new);
+        } else if is_first && !has_id2label {
+            *known = names;
+        }
+    } else if by_taught_names(&names, layout).is_none() {
+        if is_first {
+            layout.class_names.get_or_insert_default().insert(column, names);
+        }
+    } else if let Some(taught) = layout.classes.as_mut().filter(|_| !has_id2label) {
+        let new = new_names(&names, taught);
+        taught.extend(new);
+    }
+}
+
+/// Returns those `names` that are not `known`.
+fn new_names(names: &[String], known: &[String]) -> Vec<String> {
+    let known = BTreeSet::from_iter(known.iter().map(|name| Label::of(name)));
+    names.iter().filter(|name| !known.contains(&Label::of(name))).cloned().collect()
+}
+
+/// Returns the layout that a training on `sets` gives its result if it translates no file: the first
+/// one that stores names decides what the codes mean.
 pub(crate) fn trained_layout(settings: &DataSettings, sets: &[Vec<PathBuf>]) -> Result<RowLayout> {
     let mut layout = layout_of(settings);
     if !names_answer(&layout) {

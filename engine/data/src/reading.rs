@@ -32,15 +32,31 @@ pub(crate) fn limited(settings: &DataSettings, tokens_max: usize) -> DataSetting
     DataSettings { max_length: tokens_max, packing: Packing(None), ..settings.clone() }
 }
 
-/// Returns the settings with which the sets of `eval_dataset` are read: whole, and split only if
-/// they are documents.
+/// Returns the settings with which the sets of `eval_dataset` are read: whole, whatever marks their rows
+/// have, and split only if they are documents.
 pub(crate) fn of_held_out(settings: &DataSettings, options: &FileOptions) -> DataSettings {
     let paths = match &settings.held_out {
         HeldOut::Sets(paths) => paths.clone(),
         HeldOut::None | HeldOut::Part(_) | HeldOut::Rows(_) => Vec::new(),
     };
     let packing = if options.reads_blocks(settings) { settings.packing } else { Packing(None) };
-    DataSettings { paths, rows_max: None, packing, ..settings.clone() }
+    DataSettings { paths, split: "all".into(), rows_max: None, packing, ..settings.clone() }
+}
+
+/// Iterates over the splits that the settings name, for all data sets or for one.
+fn named_splits(settings: &DataSettings) -> impl Iterator<Item = &str> {
+    let own = settings.paths.iter().filter_map(|path| Some(path.rsplit_once('#')?.1));
+    own.chain([settings.split.as_str()])
+}
+
+/// Returns whether the settings ask for all rows, also for those that a flag excludes from training.
+pub(crate) fn takes_all_rows(settings: &DataSettings) -> bool {
+    settings.generates || named_splits(settings).any(|it| it == "all" || it.starts_with("all["))
+}
+
+/// Returns whether the settings ask for the rows of several splits.
+pub(crate) fn takes_several_splits(settings: &DataSettings) -> bool {
+    takes_all_rows(settings) || named_splits(settings).any(|it| it.contains('+'))
 }
 
 /// Returns the end of a message about raw text that is too long, with the keys that keep all of it.
@@ -58,6 +74,7 @@ pub(crate) fn splitting_remedy(settings: &DataSettings) -> String {
 impl Reading {
     /// Returns the use and the settings of the rows of a recipe that is fitted to `spec`.
     pub(crate) fn of(recipe: &Recipe, spec: &ModelSpec, rules: RowRules) -> (Self, DataSettings) {
+        let rules = rules.for_recipe(recipe.keys());
         let Some(online) = recipe.objective.online() else {
             return (Self::Examples(rules), recipe.data.clone());
         };

@@ -1,6 +1,6 @@
 //! Rows as the releases read them, for runs that resume from their checkpoints.
 
-use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::recipe::{DataFormat, RecipeKeys};
 use serde_json::{Map, Value};
 
 /// Rules by which columns become prompts.
@@ -14,6 +14,8 @@ pub enum RowRules {
     Previous,
     /// The rules of release db33312.
     Third,
+    /// The rules of the later releases up to 0.8.0, which the first edition of the defaults keeps.
+    Fourth,
 }
 
 /// Order in which a chat template gets the results of tools.
@@ -57,6 +59,9 @@ pub(crate) struct RowSettings {
     pub(crate) reads_splits: bool,
     /// `test_split_size` may hold out all rows of a prompt together.
     pub(crate) splits_by_prompts: bool,
+    /// Flags of rows are followed, classes translated, questions of pairs found and all turns learned. Rows
+    /// that would teach something else than they mean are left out or refused.
+    pub(crate) mends_rows: bool,
     /// The token cache holds the rows.
     pub(crate) is_cached: bool,
 }
@@ -79,26 +84,32 @@ impl RowRules {
             .map(|it| (it, ResultOrder::AsGiven))
     }
 
+    /// Returns these rules, or those of the recipe's edition in place of today's.
+    pub(crate) fn for_recipe(self, keys: &RecipeKeys) -> Self {
+        if self == Self::Current { keys.default_since(2, self, Self::Fourth) } else { self }
+    }
+
     /// Returns what these rules mean for the readers of rows.
     pub(crate) fn settings(self) -> RowSettings {
-        let is_current = self == Self::Current;
-        let is_since_third = is_current || self == Self::Third;
+        let is_since_fourth = matches!(self, Self::Current | Self::Fourth);
+        let is_since_third = is_since_fourth || self == Self::Third;
         RowSettings {
             skips_blank_rows: is_since_third,
             detects_dialect: is_since_third,
-            detects_quoting: is_current,
+            detects_quoting: is_since_fourth,
             keeps_parquet_types: is_since_third,
-            reads_images: is_current,
+            reads_images: is_since_fourth,
             folds_names: is_since_third,
             checks_cells: is_since_third,
-            reads_foreign_layouts: is_current,
-            adds_template_arguments: !is_current,
-            fits_to_template: is_current,
+            reads_foreign_layouts: is_since_fourth,
+            adds_template_arguments: !is_since_fourth,
+            fits_to_template: is_since_fourth,
             cuts_before_answers: is_since_third,
             joins_completions: is_since_third,
             reads_splits: is_since_third,
-            splits_by_prompts: is_current,
-            is_cached: is_current,
+            splits_by_prompts: is_since_fourth,
+            mends_rows: self == Self::Current,
+            is_cached: is_since_fourth,
         }
     }
 

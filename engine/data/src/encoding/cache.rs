@@ -13,12 +13,13 @@ use fleetune_spec::progress::ProgressReader;
 use fleetune_spec::recipe::DataSettings;
 
 use super::source::RowSource;
+use crate::reading::{takes_all_rows, takes_several_splits};
 use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows, or
 /// another note beside them.
-const VERSION: u32 = 17;
+const VERSION: u32 = 18;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 
@@ -42,6 +43,8 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     );
     hasher.update(text.as_bytes());
     hasher.update(format!(" {guesses_encoding} {quoting:?} {order:?}").as_bytes());
+    let (all_rows, several_splits) = (takes_all_rows(settings), takes_several_splits(settings));
+    hasher.update(format!(" {:?} {all_rows} {several_splits}", reading.rules()).as_bytes());
     if let Some(unit) = sample_by {
         hasher.update(format!(" {unit:?}").as_bytes());
     }

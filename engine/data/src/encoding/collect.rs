@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encode::Encoder;
 use super::expected_columns::ExpectedColumns;
+use super::left_out::LeftOut;
 use super::remarks::{Remark, Remarks};
 use super::scan::PROBLEMS_MAX;
 use super::store::RowWriter;
@@ -78,8 +79,7 @@ pub(crate) struct RowCollector<'a> {
     pub(crate) unmasked: UnmaskedRows,
     pub(crate) verdicts: Vec<bool>,
     pub(crate) expected: ExpectedColumns,
-    /// Indices of the dropped lines among all usable ones.
-    pub(crate) dropped: Vec<u64>,
+    pub(crate) left_out: LeftOut,
     /// Unusable rows. `None` ends the reading at the first one.
     problems: Option<&'a mut Vec<String>>,
 }
@@ -110,7 +110,7 @@ impl Unread {
     }
 }
 
-/// Assistant turns that are not trained on because the template rewrites them.
+/// Assistant turns that are not trained on because the template has no place for them, not even as last turns.
 #[derive(Debug, Default)]
 pub(crate) struct RewrittenTurns {
     turns: u64,
@@ -130,8 +130,8 @@ impl RewrittenTurns {
         let Self { turns, rows, first } = self;
         first.map(|first| {
             format!(
-                "{turns} assistant turns of {rows} rows are not trained on, because the chat template rewrites them when \
-                 later messages follow (first: {first}); use a template with {{% generation %}} blocks to include them"
+                "{turns} assistant turns of {rows} rows are not trained on, because the chat template rewrites them \
+                 (first: {first}); use a template with {{% generation %}} blocks to include them"
             )
         })
     }
@@ -160,7 +160,7 @@ impl<'a> RowCollector<'a> {
             unmasked: UnmaskedRows::default(),
             verdicts,
             expected: ExpectedColumns::default(),
-            dropped: Vec::new(),
+            left_out: LeftOut::default(),
             problems,
         }
     }
@@ -199,7 +199,20 @@ impl<'a> RowCollector<'a> {
         Ok(())
     }
 
-    fn store(&mut self, line: Tokenised, place: &str) -> Result<()> {
+    fn store(&mut self, mut line: Tokenised, place: &str) -> Result<()> {
+        let turns = if line.kind.is_single() { line.samples.split_off(1) } else { Vec::new() };
+        let first = self.stats.rows;
+        self.store_sequence(line, place)?;
+        let has_end = self.stats.rows > first;
+        let stored = turns.into_iter().try_for_each(|turn| {
+            self.store_sequence(Line { samples: vec![turn], kind: Kind::One }, place)
+        });
+        self.left_out.add(first..self.stats.rows, has_end);
+        stored
+    }
+
+    /// Stores the samples of a line as one sequence, unless it is dropped.
+    fn store_sequence(&mut self, line: Tokenised, place: &str) -> Result<()> {
         let (mut lost, mut remarks) = (Vec::new(), Vec::new());
         let mut rows = Vec::with_capacity(line.samples.len());
         let is_raw_text = line.samples.iter().all(|sample| sample.is_raw_text);
@@ -207,7 +220,7 @@ impl<'a> RowCollector<'a> {
             if sample.is_cut && sample.row.supervised() == 0 && !self.reading.is_prompts() {
                 // Its answer is far from the tokens that stay.
                 self.remarks.count(&[Remark::PromptTooLong], place);
-                self.drop_line();
+                self.stats.dropped += 1;
                 return Ok(());
             }
             lost.extend(sample.lost);
@@ -229,7 +242,7 @@ impl<'a> RowCollector<'a> {
             } else if answers_fit && !is_unmasked && self.encoder.is_some() {
                 self.remarks.count(&[Remark::PromptTooLong], place);
             }
-            self.drop_line();
+            self.stats.dropped += 1;
             return Ok(());
         };
         self.lost.count(place, &lost);
@@ -241,18 +254,13 @@ impl<'a> RowCollector<'a> {
         rows.iter().try_for_each(|row| self.writer.push(row, place))?;
         match line.kind {
             Kind::Labelled(verdict) => self.verdicts.push(verdict),
-            Kind::Prompt(record, _, expected) => {
+            Kind::Prompt(record, expected) => {
                 self.expected.push(self.stats.rows as usize - 1, expected);
                 self.writer.push_record(record)?;
             }
             Kind::One | Kind::Unended | Kind::Pair | Kind::UnendedPair(_) | Kind::Tie => {}
         }
         Ok(())
-    }
-
-    fn drop_line(&mut self) {
-        self.dropped.push(self.stats.rows + self.stats.dropped);
-        self.stats.dropped += 1;
     }
 
     /// Keeps, truncates, drops or refuses the rows of a line. Packing splits none with images.

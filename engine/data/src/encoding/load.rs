@@ -12,16 +12,18 @@ use super::collect::{DataStats, RowCollector, Unread};
 use super::empty_prompts::EmptyPrompts;
 use super::encode::Encoder;
 use super::expected_columns::ExpectedColumns;
+use super::left_out::LeftOut;
 use super::remarks::Remark;
 use super::scan::{Extent, Scan};
 use super::shorten::{self, Shortener};
 use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
 use super::unmasked::UnmaskedRows;
-use crate::class_codes::{Recoding, layout_of, trained_layout};
-use crate::format::checks::RowChecks;
+use crate::class_codes::{Recoding, common_layout, layout_of, trained_layout};
+use crate::format::checks::flags::RowFlags;
+use crate::format::checks::{RowChecks, Scope};
 use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
-use crate::reading::splitting_remedy;
+use crate::reading::{splitting_remedy, takes_all_rows, takes_several_splits};
 use crate::rows::options::plain_text_of;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
 use crate::{BasicError, Result};
@@ -65,25 +67,8 @@ pub(crate) struct Note {
     pub(crate) shortened: u64,
 }
 
-/// Rows of the files that give no sequence, in ascending order.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct LeftOut {
-    /// Indices of those with an empty answer or prompt, or with two equal answers.
-    empty: Vec<u64>,
-    /// Indices of those that are too long, among the rows with an answer.
-    dropped: Vec<u64>,
-}
-
-impl LeftOut {
-    /// Returns the index of the sequence that a row of the files gives.
-    pub(crate) fn sequence_of(&self, row: u64) -> Option<usize> {
-        let without = |gone: &[u64], row: u64| Some(row - gone.binary_search(&row).err()? as u64);
-        without(&self.dropped, without(&self.empty, row)?).map(|index| index as usize)
-    }
-}
-
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
-/// if an earlier run stored them there. The cache holds only rows of the current rules.
+/// if an earlier run stored them there. The cache holds no rows of the earliest rules.
 pub(crate) fn load(source: RowSource<'_>, cache: Option<&Path>) -> Result<Loaded> {
     let cache = if source.reading.rules().settings().is_cached { cache } else { None };
     let Some(folder) = cache else {
@@ -140,11 +125,15 @@ fn tokenise(
     let shortener = shortener_of(source)?;
     let mut shortened = 0;
     let mut reader = source.options.for_layout(&layout_of(settings)).reader()?;
-    let (mut empty_prompts, mut unasked) = (EmptyPrompts::default(), Vec::new());
-    let trained = trained_layout(settings, sets)?;
-    let mut known = layout_of(settings);
+    let (mut empty_prompts, mut unused) = (EmptyPrompts::default(), Vec::new());
+    let common = common_layout(settings, sets, rules)?;
+    let translates = settings.generates || common.is_some();
+    let mut known = common.clone().unwrap_or_else(|| layout_of(settings));
+    let trained = common.map_or_else(|| trained_layout(settings, sets), Ok)?;
+    let flags = rules.settings().mends_rows.then(|| RowFlags::of(&known, reading.is_prompts()));
+    let follows_flags = !takes_all_rows(settings);
     let mut rows_of_sets = vec![0; sets.len()];
-    let mut checks = Vec::from_iter(sets.iter().map(|_| RowChecks::new(source.sees())));
+    let mut checks = Vec::from_iter(sets.iter().map(|_| RowChecks::new(scope_of(source))));
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
@@ -155,7 +144,7 @@ fn tokenise(
         let read_before = read;
         parser.begin_file();
         let recoding = Recoding::of_file(path, &known)?;
-        if settings.generates {
+        if translates {
             parser.warnings.extend(recoding.notices(path));
             parser.recoding = recoding;
         } else {
@@ -172,12 +161,18 @@ fn tokenise(
             read_of_sets[set] += 1;
             let entry = match row.and_then(|row| with_prefix(row, source)) {
                 Err(error) => Some((String::new(), Err(error))),
-                Ok(FileRow { place, columns }) => {
+                Ok(FileRow { place, mut columns }) => 'row: {
                     let bytes: usize = columns.values().map(bytes_of).sum();
                     bytes_waiting += bytes;
                     bytes_read += bytes;
                     absent.see(&columns);
                     checks[set].begin_row(&columns);
+                    let flag = flags.as_ref().and_then(|it| it.take(&mut columns));
+                    if let Some(flag) = flag.filter(|_| follows_flags) {
+                        checks[set].exclude(flag, &place);
+                        unused.push(read - 1);
+                        break 'row None;
+                    }
                     let mut unread = |name: &str| {
                         let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
                         collector.unread.add(format!("column `{name}`"), &place);
@@ -196,13 +191,16 @@ fn tokenise(
                     }
                     let is_unasked = uses.as_ref().is_ok_and(|uses| uses.is_unasked);
                     let line = uses.map(|uses| uses.prompt.or(uses.example.flatten()));
-                    if let Ok(Some(line)) = &line {
-                        checks[set].end_row(line, std::mem::take(&mut parser.findings), &place);
+                    if let Ok(Some(line)) = &line
+                        && !checks[set].end_row(line, std::mem::take(&mut parser.findings), &place)
+                    {
+                        unused.push(read - 1);
+                        break 'row None;
                     }
                     match line.transpose() {
                         None if is_unasked => {
                             empty_prompts.add(&place);
-                            unasked.push(read - 1);
+                            unused.push(read - 1);
                             None
                         }
                         None => {
@@ -248,8 +246,9 @@ fn tokenise(
         }
     }
     let expected = std::mem::take(&mut collector.expected);
-    let RowCollector { writer, stats, lost, unread, remarks, unmasked, verdicts, dropped, .. } =
-        collector;
+    let RowCollector {
+        writer, stats, lost, unread, remarks, unmasked, verdicts, mut left_out, ..
+    } = collector;
     if let Some(scan) = scan.as_mut().filter(|_| cut_set.is_some()) {
         scan.is_partial = true;
         scan.is_inconclusive = stats.rows == 0 && ended.is_ok() && scan.problems.is_empty();
@@ -258,6 +257,9 @@ fn tokenise(
         (Ok(_), _) => {}
         (Err(BasicError::Input(why)), Some(problems)) if !problems.is_empty() => problems.push(why),
         (Err(error), _) => return Err(error),
+    }
+    if let Some(why) = checks.iter().find_map(RowChecks::refusal) {
+        return Err(BasicError::Input(why));
     }
     if stats.rows == 0 {
         let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
@@ -281,7 +283,7 @@ fn tokenise(
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }
-    parser.warnings.extend(checks.iter().flat_map(RowChecks::warnings));
+    parser.warnings.extend(checks.iter().flat_map(RowChecks::notices));
     let absent = sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first));
     let mut warnings = Vec::from_iter(absent.chain(std::mem::take(&mut parser.warnings)));
     warnings.extend(plain_text_of(&reader).and_then(|it| it.warning("sample_by:")));
@@ -307,9 +309,9 @@ fn tokenise(
     };
     let is_mixed = parser.styles().are_mixed();
     let (style, columns) = (parser.styles().style(), parser.kept_columns);
-    empty.rows.extend(unasked);
-    empty.rows.sort_unstable();
-    let left_out = LeftOut { empty: empty.rows, dropped };
+    unused.extend(empty.rows);
+    unused.sort_unstable();
+    left_out.unused = unused;
     let note = Note {
         stats,
         notes,
@@ -326,6 +328,19 @@ fn tokenise(
         shortened,
     };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
+}
+
+/// Returns what the checks of the rows must know of a run.
+fn scope_of(source: RowSource<'_>) -> Scope {
+    Scope {
+        sees: source.sees(),
+        mends_rows: source.reading.rules().settings().mends_rows,
+        generates: source.settings.generates,
+        chooses_columns: layout_of(source.settings)
+            .prompt_template
+            .is_some_and(|it| it.contains('{')),
+        takes_several_splits: takes_several_splits(source.settings),
+    }
 }
 
 /// Cuts the text of a row, if the recipe has `prefix_tokens`.

@@ -21,8 +21,8 @@ pub(crate) enum Remark {
     PromptTooLong,
     /// A row with images is left out for its length.
     TooLongWithImages(ImageLength),
-    /// A prompt leaves out the answer of its row, which is in this column.
-    AnswerLeftOut(String),
+    /// A row is the beginning of a chat, up to an answer that the template would rewrite.
+    EarlierTurn,
     /// A prompt is plain text, though the model has a chat template.
     WithoutTemplate,
     /// A prompt of plain text ends in other tokens before its answer than alone.
@@ -88,10 +88,9 @@ impl Remarks {
                     format!("the row has images and is left out for its length, such as {length}; {}", length.remedy()),
                     "`shorten_prompts_to` shortens only the text, and no truncation cuts or drops an image",
                 ),
-                Remark::AnswerLeftOut(column) => (
-                    format!("the row's answer is kept out of the prompt, and rewards can read it \
-                        in the column `{column}`"),
-                    "the model generates its own answer",
+                Remark::EarlierTurn => (
+                    "an earlier answer of a chat is learned in a row of its own".into(),
+                    "the chat template rewrites it once later messages follow",
                 ),
                 Remark::WithoutEnd => (
                     "the conversation ends without a special token, so the model does not learn to stop there".into(),

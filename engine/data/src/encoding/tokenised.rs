@@ -7,9 +7,9 @@ use std::thread::{self, JoinHandle};
 use fleetune_spec::progress;
 use rayon::prelude::*;
 
+use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
 use super::prompt_id::PromptId;
-use super::remarks::Remark;
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
@@ -21,7 +21,7 @@ const LINES_AT_ONCE: usize = 32;
 /// Lines or their tokens, each with its place in a file.
 type Placed<T> = Vec<(String, Result<T>)>;
 
-/// Tokens of one line of a file.
+/// Tokens of one line of a file. The further samples of a single example are its earlier turns.
 pub(crate) type Tokenised = Line<EncodedSample>;
 
 /// Lines that are being tokenised.
@@ -47,25 +47,39 @@ impl Pending {
     }
 }
 
+/// What is kept of a line while its samples are tokenised.
+struct Parsed {
+    id: PromptId,
+    kind: Kind,
+    chat: Option<Chat>,
+}
+
 fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<(PromptId, Tokenised)> {
     let mut samples = Vec::with_capacity(lines.len());
+    let learns_all_turns = encoder.is_some_and(|it| it.reading.rules().settings().mends_rows);
     let mut take = |line: Line| {
         let id = PromptId::of(&line.samples[0]);
+        let may_have_turns = learns_all_turns && line.kind.is_single();
+        let chat = if may_have_turns { Chat::of(&line.samples[0]) } else { None };
         samples.extend(line.samples);
-        (id, line.kind)
+        Parsed { id, kind: line.kind, chat }
     };
-    let kinds: Placed<(PromptId, Kind)> =
+    let kinds: Placed<Parsed> =
         lines.into_iter().map(|(place, line)| (place, line.map(&mut take))).collect();
     let mut encoded = match encoder {
         Some(encoder) => encoder.encode_all(samples),
         None => samples.into_iter().map(without_tokenizer).collect(),
     }
     .into_iter();
-    let line = |(place, kind): (String, Result<(PromptId, Kind)>)| {
-        let line = kind.and_then(|(id, kind)| {
-            line_of(kind, encoder, &mut encoded)
-                .map(|line| (id, line))
-                .map_err(|why| BasicError::input(format!("{place}: {why}")))
+    let line = |(place, parsed): (String, Result<Parsed>)| {
+        let line = parsed.and_then(|Parsed { id, kind, chat }| {
+            let mut line = line_of(kind, encoder, &mut encoded)
+                .map_err(|why| BasicError::input(format!("{place}: {why}")))?;
+            if let Some((chat, encoder)) = chat.zip(encoder) {
+                let turns = chat.earlier_turns(&mut line.samples[0], encoder)?;
+                line.samples.extend(turns);
+            }
+            Ok((id, line))
         });
         progress::advance();
         (place, line)
@@ -92,20 +106,17 @@ fn line_of(
         (Kind::Unended, Some(encoder)) => encoder.without_end(sample?),
         (Kind::One | Kind::Unended, _) => sample,
         (Kind::Pair | Kind::UnendedPair(_) | Kind::Tie | Kind::Labelled(_), _) => answer(sample),
-        (Kind::Prompt(_, column, _), _) => {
-            prompt(sample?, column.clone().map(Remark::AnswerLeftOut))
-        }
+        (Kind::Prompt(..), _) => prompt(sample?),
     };
     Ok(Tokenised { samples: own.into_iter().enumerate().map(finish).collect::<Result<_>>()?, kind })
 }
 
 /// Leaves all tokens of a prompt without a label.
-fn prompt(mut encoded: EncodedSample, remark: Option<Remark>) -> Result<EncodedSample> {
+fn prompt(mut encoded: EncodedSample) -> Result<EncodedSample> {
     if encoded.row.input_ids.is_empty() {
         return Err(BasicError::input("the prompt has no token; leave the row out"));
     }
     encoded.row.held.labels = vec![IGNORED; encoded.row.input_ids.len()];
-    encoded.remarks.extend(remark);
     Ok(encoded)
 }
 

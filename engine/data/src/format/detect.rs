@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::columns::{Columns, names};
 use super::{exchanges, openai_pairs};
-use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of};
+use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of, written_name};
 use crate::values::truth_of;
 
 /// Formats of examples. Of several whose columns a row has, the first counts.
@@ -95,7 +95,9 @@ pub fn question_and_answer(row: &Map<String, Value>) -> Option<(&String, &String
 pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
     let advice = match (question_and_answer(row), row.keys().next()) {
         (Some((question, answer)), _) => {
-            format!("set `dataset_columns: {{instruction: {question}, output: {answer}}}`")
+            let context = written_name(row, "context").filter(|_| !row.contains_key("input"));
+            let input = context.map(|name| format!(", input: {name}")).unwrap_or_default();
+            format!("set `dataset_columns: {{instruction: {question}{input}, output: {answer}}}`")
         }
         (_, Some(only)) if row.len() == 1 && row[only].is_string() => {
             format!("set `dataset_text_field: {only}` to learn it as plain text")

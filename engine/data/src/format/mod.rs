@@ -44,7 +44,7 @@ use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
 pub(super) use self::chats::turn;
-use self::checks::{Finding, flags, pairs};
+use self::checks::{Finding, flags, pairs, passages};
 use self::columns::Columns;
 pub(super) use self::cut::Cut;
 pub use self::detect::{format_with_preferences, question_and_answer};
@@ -95,9 +95,15 @@ pub(super) enum Kind {
     Tie,
     /// A completion with its prompt, and whether it is desirable.
     Labelled(bool),
-    /// A prompt with what rewards get of its row, and the column of an answer that it leaves out.
-    /// The last is the column with the reply that scorers expect.
-    Prompt(Record, Option<String>, Option<String>),
+    /// A prompt with what rewards get of its row, and the column with the reply that scorers expect.
+    Prompt(Record, Option<String>),
+}
+
+impl Kind {
+    /// Returns whether a line is one training example.
+    pub(super) fn is_single(&self) -> bool {
+        matches!(self, Self::One | Self::Unended)
+    }
 }
 
 /// Parser of the rows of files, one file after the other.
@@ -112,7 +118,7 @@ pub(super) struct Parser {
     shaper: Shaper,
     /// Upper bound of the token ids in tokenised rows.
     vocab_size: usize,
-    rules: RowRules,
+    pub(super) rules: RowRules,
     /// Format of the rows. It is [`DataFormat::Auto`] until a row has shown it.
     pub(super) format: DataFormat,
     /// Limit of the texts in the prompt of the present row.
@@ -491,6 +497,7 @@ impl Parser {
         }
         self.has_list_answers |= cells::write_json_answer(&mut row, self.format);
         self.read_messages(&mut row)?;
+        self.name_question(&mut row);
         self.cut_prompt(&mut row, filled);
         if filled.prompt.is_some() {
             preferences::remove_questions(&mut row);
@@ -515,12 +522,15 @@ impl Parser {
             }
             refuse_media(&row, &columns, filled)?;
         }
-        if let Some(finding) = pairs::check(&row, &samples) {
+        if let Some(finding) = pairs::check(&row, &columns, &samples) {
             self.findings.push(finding);
         } else {
             self.empty_prompts += u64::from(!filled.images.has_any && has_empty_prompt(&columns));
         }
-        self.findings.extend(flags::check_row(&row, filled, &self.settings));
+        if self.rules.settings().mends_rows {
+            self.findings.extend(passages::check(&columns, filled, &self.settings));
+        }
+        self.findings.extend(flags::check_parts(&row));
         let of_turns = samples.iter().find_map(|it| flags::check_turns(it, &kind, &self.settings));
         self.findings.extend(of_turns);
         let ending = if kind == Kind::One { filled.generated } else { None };
@@ -536,6 +546,17 @@ impl Parser {
             Some(Ending::CutBeforeText) => return Ok(None),
         }
         Ok(Some(Line { samples, kind }))
+    }
+
+    /// Makes a column such as `input` or `query` the question of a pair that has no other prompt.
+    fn name_question(&self, row: &mut Map<String, Value>) {
+        if self.format == DataFormat::Preference
+            && self.rules.settings().mends_rows
+            && let Some(name) = pairs::question_of_pair(row).cloned()
+            && let Some(question) = row.shift_remove(&name)
+        {
+            row.insert("instruction".into(), question);
+        }
     }
 
     /// Applies [`Self::cut`] to a row with standard names. A template's text is made of cut cells.
@@ -590,7 +611,7 @@ impl Parser {
             self.shaper.shaped(sample, origin, columns)?
         };
         let default = self.shaper.prompting.system();
-        self.warnings.extend(system_column::warning(columns, filled, &self.settings, default));
+        self.findings.extend(system_column::check(columns, filled, &self.settings, default));
         Ok(match sample {
             Sample::Text { prompt, completion } if filled.answer.is_some() => {
                 Sample::Literal { prompt, completion, is_written: true }

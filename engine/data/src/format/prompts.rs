@@ -4,6 +4,7 @@
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
+use super::checks::passages;
 use super::columns::{Columns, list, names as listed, optional, required, text, text_if_any};
 use super::filled::Filled;
 use super::generated::Ending;
@@ -50,6 +51,7 @@ impl Parser {
         cells::parse_lists(&mut row, self.format);
         cells::parse_prompt(&mut row, self.format, &self.settings)?;
         self.read_messages(&mut row)?;
+        self.name_question(&mut row);
         self.cut_prompt(&mut row, filled);
         let given = std::sync::Arc::clone(&self.given);
         let columns = Columns::renamed(&row, &given.names);
@@ -90,6 +92,9 @@ impl Parser {
             _ => columns.peek("prompt").filter(|it| !is_blank(it)).cloned().unwrap_or_default(),
         };
         refuse_media(&row, &columns, filled)?;
+        if self.rules.settings().mends_rows {
+            self.findings.extend(passages::check(&columns, filled, &self.settings));
+        }
         let settings = &self.settings;
         columns.unread().filter(|name| !filled.reads(name, settings)).for_each(unread);
         let made = filled.answer.as_ref().map(|it| Message::new(Role::Assistant, &it.text));
@@ -97,16 +102,10 @@ impl Parser {
             (Some(answer), _) => Some(add_answer(&mut written, answer)?),
             (None, label) => label.as_ref().map(|(column, _)| column.clone()),
         };
-        let expected = taught.clone().or_else(|| written_reply(&written, filled, settings));
-        let answer_column = taught.or_else(|| {
-            Trait::Target.columns().find_map(|name| name_as_written(&written, name, settings))
-        });
+        let expected = taught.or_else(|| written_reply(&written, filled, settings));
         self.keep_columns(&written);
         let record = Record::of(&prompt, &written.into());
-        Ok(Some(Line {
-            samples: vec![sample],
-            kind: Kind::Prompt(record, answer_column, expected),
-        }))
+        Ok(Some(Line { samples: vec![sample], kind: Kind::Prompt(record, expected) }))
     }
 
     /// Remembers the names of the columns that a prompt keeps.

@@ -118,8 +118,7 @@ impl Parser {
                 record.add_original(original);
             }
             let samples = vec![Sample::Prompt(question)];
-            uses.prompt =
-                Some(Line { samples, kind: Kind::Prompt(record, None, Some(expected.into())) });
+            uses.prompt = Some(Line { samples, kind: Kind::Prompt(record, Some(expected.into())) });
         }
         // The prompt then has the identity of the row that it was sampled for.
         let lines = uses.example.iter_mut().flatten().chain(uses.prompt.as_mut());

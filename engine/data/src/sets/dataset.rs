@@ -18,6 +18,7 @@ use super::sequences::Sequences;
 use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenBatch, TokenRow};
 use crate::chat::tokenizer::Tokenizer;
+use crate::class_codes::{common_layout, layout_of};
 use crate::encoding::collect::{DataStats, Unread};
 use crate::encoding::expected_columns::ExpectedColumns;
 use crate::encoding::load::{self, Loaded, Note};
@@ -183,6 +184,11 @@ impl Dataset {
         self.store.prompt_of(self.sequences.get(i)[0].row as usize)
     }
 
+    /// Returns the index of the example to which a stored row belongs.
+    fn example_of(&self, row: usize) -> usize {
+        self.origin.left_out.example_of_sequence(row / self.rows_per_example)
+    }
+
     /// Copies the rows that the examples were made of to a temporary file of JSON Lines in
     /// `folder`. Leaves out those that `max_length` cuts, and also returns their number.
     ///
@@ -196,8 +202,11 @@ impl Dataset {
         // A truncated row has exactly `max_length` tokens.
         let tokens_max = max_length - usize::from(self.stats.truncated > 0);
         let rows = self.sequences.segments().iter().map(|segment| segment.row as usize);
-        let example = |row: usize| row / self.rows_per_example;
-        let too_long = rows.clone().filter(|row| self.store.tokens_of(*row) > tokens_max);
+        let example = |row: usize| self.example_of(row);
+        let too_long = rows.clone().filter(|row| {
+            self.store.tokens_of(*row) > tokens_max
+                || self.origin.left_out.is_partial(example(*row))
+        });
         let cut = BTreeSet::from_iter(too_long.map(example));
         let whole = BTreeSet::from_iter(rows.map(example).filter(|it| !cut.contains(it)));
         let Some(last) = whole.last() else {
@@ -262,8 +271,9 @@ impl Dataset {
             unread,
             shortened,
         } = note;
-        let options = source.options.for_layout(&crate::class_codes::layout_of(source.settings));
-        let origin = Origin { files: source.sets.concat(), options, left_out };
+        let options = source.options.for_layout(&layout_of(settings));
+        let codes = common_layout(settings, source.sets, reading.rules())?;
+        let origin = Origin { files: source.sets.concat(), options, left_out, codes };
         if store.len() > ROWS_MAX {
             let rows = store.len();
             return Err(BasicError::input(format!(
@@ -536,9 +546,9 @@ impl Dataset {
     #[must_use]
     pub fn file_positions(&self) -> Vec<u64> {
         let stored = self.sequences.segments().iter().map(|segment| segment.row as usize);
-        let examples = BTreeSet::from_iter(stored.map(|row| row / self.rows_per_example));
+        let examples = BTreeSet::from_iter(stored.map(|row| self.example_of(row)));
         let is_among = |row: &u64| {
-            self.origin.left_out.sequence_of(*row).is_some_and(|it| examples.contains(&it))
+            self.origin.left_out.example_of_row(*row).is_some_and(|it| examples.contains(&it))
         };
         (0..).filter(is_among).take(examples.len()).collect()
     }

@@ -2,9 +2,10 @@
 
 use fleetune_images::formats::is_image_file;
 
+use super::marks::splits_of_files;
 use super::splits::is_visible;
 use super::{DataFolder, Selection, card, is_data_file, saved};
-use crate::format::checks::splits::{joined_warning, split_named};
+use crate::format::checks::splits::split_named;
 
 /// Returns a warning if the `selection` from the data set `title` is a guess. It is none if a pattern,
 /// a card, a state file or another split than `train` names the files.
@@ -33,8 +34,8 @@ pub fn layout_warning<F: DataFolder>(
 }
 
 fn doubt(names: &[String], chosen: &[String]) -> Option<String> {
-    // Folders of images and joined splits have their own warnings.
-    let first = chosen.first().filter(|it| is_data_file(it) && joined_warning(chosen).is_none())?;
+    // Folders of images have their own warnings.
+    let first = chosen.first().filter(|it| is_data_file(it))?;
     if let Some(other) = chosen.iter().find(|it| series(it) != series(first)) {
         return Some(format!("{first} and {other} are read one after the other, as one table"));
     }
@@ -49,7 +50,8 @@ fn doubt(names: &[String], chosen: &[String]) -> Option<String> {
         };
         // The same stem is that of a shard, or of a copy in another format.
         let is_copy = is_data_file(name) && stem(&series(name).1) == stem(&series(first).1);
-        its_folder == folder && is_visible(name) && is_related && !is_copy
+        let is_held_out = || splits_of_files(&[first.clone(), String::clone(name)]).is_some();
+        its_folder == folder && is_visible(name) && is_related && !is_copy && !is_held_out()
     })?;
     Some(format!("{first} is read without {other}"))
 }

@@ -1,5 +1,5 @@
 //! Selection of the files of a data set: a file, a pattern, a folder, or a repository of the hub.
-//! Splits are those that `load_dataset` of Hugging Face's `datasets` 5 finds.
+//! Splits are those that `load_dataset` of Hugging Face's `datasets` 5 finds, and those of `marks`.
 //!
 //! ```text
 //!   names ─▶ card's `configs` │ `save_to_disk` │ words in paths ─▶ Splits
@@ -16,6 +16,7 @@ mod image_listing;
 pub mod image_search;
 pub mod images;
 pub mod layout;
+mod marks;
 mod saved;
 mod slice;
 pub(crate) mod split_spec;
@@ -33,6 +34,7 @@ pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 use formats::is_markdown;
+use marks::SplitColumn;
 pub use slice::joined;
 pub(crate) use slice::recoded;
 pub use split_spec::SplitSpec;
@@ -40,6 +42,7 @@ use splits::Splits;
 pub use stored::released_files;
 pub use subset::Subset;
 
+use crate::format::checks::splits::split_named;
 use crate::rows::RowFiles;
 use crate::{BasicError, Result};
 
@@ -50,6 +53,24 @@ pub enum Wanted {
     Split(String),
     /// The split that is meant for evaluation, beside this training split.
     HeldOut { training: String },
+}
+
+impl Wanted {
+    /// Returns the split that is named. The selection refuses a malformed one.
+    fn spec(&self) -> Option<SplitSpec> {
+        let Self::Split(text) = self else { return None };
+        SplitSpec::parse(text).ok()
+    }
+
+    /// Returns whether only `all` and its slices are named, so that no mark of a split matters.
+    fn is_all(&self) -> bool {
+        self.spec().is_some_and(|spec| spec.parts.iter().all(|part| part.split == "all"))
+    }
+
+    /// See [`SplitSpec::training_end`].
+    fn training_end(&self) -> Option<u64> {
+        self.spec()?.training_end()
+    }
 }
 
 /// Request for rows of a data set.
@@ -102,7 +123,7 @@ pub fn select_with<F: DataFolder>(
     match Content::of(reader, folder, split)? {
         Content::Images(listing) => {
             let tables = &mut ClassFolders::new(folder, *listing, request.slices);
-            let mut selection = select_tables(reader, tables, request)?;
+            let mut selection = select_tables(reader, tables, request, false)?;
             selection.notes.extend(tables.warnings(&selection.chosen));
             for name in selection.chosen.iter_mut().chain(&mut selection.left_out) {
                 *name = folder_of(name);
@@ -110,17 +131,19 @@ pub fn select_with<F: DataFolder>(
             Ok(selection)
         }
         Content::Files(warning) => {
-            let mut selection = select_tables(reader, folder, request)?;
+            let mut selection = select_tables(reader, folder, request, true)?;
             selection.notes.extend(warning);
             Ok(selection)
         }
     }
 }
 
+/// Selects from the tables of a folder. Those that Fleetune writes for images have no column of splits.
 fn select_tables<F: DataFolder>(
     reader: &mut RowFiles,
     folder: &mut F,
     request: &Request<'_>,
+    may_have_split_column: bool,
 ) -> Result<Selection, F::Error> {
     let refuse = |why: String| BasicError::input(format!("{}: {why}", request.title));
     let mut selection = Selection::default();
@@ -128,7 +151,7 @@ fn select_tables<F: DataFolder>(
         true => Some(Splits::whole(folder.names().to_vec())),
         false => saved::splits(folder, request.title)?,
     };
-    let splits = if let Some(fixed) = fixed {
+    let mut splits = if let Some(fixed) = fixed {
         // Held-out rows are often a file beside a data set with configurations.
         if request.config.is_some() && matches!(request.wanted, Wanted::Split(_)) {
             selection.notes.push(
@@ -142,6 +165,14 @@ fn select_tables<F: DataFolder>(
         card::splits(&configs, folder.names(), request.config, &mut selection.notes)
             .map_err(refuse)?
     };
+    let mut column = None;
+    if !reader.joins_splits && !request.wanted.is_all() {
+        splits.separate_held_out();
+        if let Some(names) = splits.only_files().filter(|_| may_have_split_column) {
+            column = SplitColumn::find(reader, folder, names, request.wanted.training_end())?;
+        }
+    }
+    let splits = column.as_ref().map_or(splits, Splits::by_column);
     selection.split = match request.wanted {
         Wanted::Split(text) => text.clone(),
         Wanted::HeldOut { training } => {
@@ -156,9 +187,15 @@ fn select_tables<F: DataFolder>(
     let pictures = Vec::from_iter(folder.names().iter().filter(|it| is_image_file(it)).cloned());
     for part in &spec.parts {
         let names = splits.files(&part.split).map_err(refuse)?;
-        selection.notes.extend(splits.warning(&part.split, &names));
-        let mut fetch =
-            |reader: &mut RowFiles, name: &str| images::fetch(reader, folder, name, &pictures);
+        let marked = column.as_ref().zip(split_named(&part.split));
+        if let Some((column, split)) = marked {
+            reader.note(column.note(request.title, split).to_string());
+        }
+        let mut fetch = |reader: &mut RowFiles, name: &str| -> Result<PathBuf, F::Error> {
+            let path = images::fetch(reader, folder, name, &pictures)?;
+            let Some((column, split)) = marked else { return Ok(path) };
+            Ok(slice::filtered(reader, path, &|row| column.split_of(row) == split, request.slices)?)
+        };
         for (name, path) in slice::cut(reader, &mut fetch, &names, part, request)? {
             selection.chosen.push(name);
             selection.files.push(path);

@@ -14,6 +14,7 @@ use fleetune_spec::input_names::image_pack_extension;
 use fleetune_spec::phase::Phase;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;
+use serde_json::{Map, Value};
 use tempfile::NamedTempFile;
 
 use super::split_spec::Part;
@@ -97,6 +98,16 @@ pub(crate) fn recoded(
     Ok(write(&mut reader, &[path.to_owned()], 0..u64::MAX, Some(layout), folder)?.path)
 }
 
+/// Returns a copy in `folder` with the rows that are `wanted`.
+pub(super) fn filtered(
+    reader: &mut RowFiles,
+    path: PathBuf,
+    wanted: &dyn Fn(&Map<String, Value>) -> bool,
+    folder: &Path,
+) -> Result<PathBuf> {
+    Ok(write_wanted(reader, &[path], 0..u64::MAX, wanted, None, folder)?.path)
+}
+
 /// Files of a copy of rows.
 pub(super) struct Written {
     pub(super) path: PathBuf,
@@ -112,6 +123,18 @@ pub(super) fn write(
     reader: &mut RowFiles,
     sources: &[PathBuf],
     range: Range<u64>,
+    trained: Option<&RowLayout>,
+    folder: &Path,
+) -> Result<Written> {
+    write_wanted(reader, sources, range, &|_| true, trained, folder)
+}
+
+/// Writes those rows of the range that are `wanted`, like [`write()`].
+fn write_wanted(
+    reader: &mut RowFiles,
+    sources: &[PathBuf],
+    range: Range<u64>,
+    wanted: &dyn Fn(&Map<String, Value>) -> bool,
     trained: Option<&RowLayout>,
     folder: &Path,
 ) -> Result<Written> {
@@ -135,7 +158,7 @@ pub(super) fn write(
         let recoding = Recoding::of(&stored_class_names(source)?, trained.unwrap_or(&own));
         let (full, name) = (source.to_string_lossy(), name_of(source));
         reader.for_each_spelled_row(source, |FileRow { place, mut columns }, spellings| {
-            if range.contains(&row) {
+            if range.contains(&row) && wanted(&columns) {
                 recoding.apply(&mut columns);
                 for cell in image_columns.iter().flat_map(|it| it.cells(&columns)) {
                     reading.get_or_insert_with(|| Phase::begin("reading images", 0)).advance();

@@ -46,6 +46,12 @@ impl SplitSpec {
             )),
         }
     }
+
+    /// Returns the number of first rows that decide what it selects, if it is a slice of `train` with a fixed end.
+    pub(super) fn training_end(&self) -> Option<u64> {
+        let [part] = self.parts.as_slice() else { return None };
+        part.fixed_end().filter(|_| part.split == "train")
+    }
 }
 
 impl Part {

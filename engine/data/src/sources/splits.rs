@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::formats::{endings, is_markdown, of_one_format, with_rows};
+use super::marks::{SplitColumn, splits_of_files};
 use super::split_spec::SplitSpec;
-use crate::format::checks::splits::{KEYWORDS, joined_warning, split_named};
+use crate::format::checks::splits::{KEYWORDS, split_named};
 
 /// Where the names of splits come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +14,8 @@ enum Origin {
     Whole,
     /// A card or a state file.
     Declared,
+    /// A column, or the names of the files that a pattern matches.
+    Marks,
     /// Names of shards, such as `data/train_sft-00000-of-00003.parquet`.
     Shards,
     /// Words in these paths. Other words name splits too.
@@ -75,6 +78,41 @@ impl Splits {
         Ok(Self { splits: splits.collect(), origin })
     }
 
+    /// Returns the splits that a column marks. A file can belong to several.
+    pub(super) fn by_column(column: &SplitColumn) -> Self {
+        let all = KEYWORDS.iter().enumerate();
+        let all = all.map(|(split, words)| (words[0].to_owned(), column.files_of(split)));
+        Self { splits: all.filter(|(_, files)| !files.is_empty()).collect(), origin: Origin::Marks }
+    }
+
+    /// Moves the files of `train` whose names show that they are held out to their own splits, unless a
+    /// card or a state file has declared them.
+    pub(super) fn separate_held_out(&mut self) {
+        let joined = self.named("train").filter(|_| self.origin != Origin::Declared);
+        let Some(joined) = joined.cloned() else { return };
+        let Some(marks) = splits_of_files(&joined) else { return };
+        self.splits.retain(|(name, _)| name != "train");
+        for (split, words) in KEYWORDS.iter().enumerate() {
+            let own = joined.iter().zip(&marks).filter(|(_, mark)| **mark == split);
+            let own = Vec::from_iter(own.map(|(name, _)| name.clone()));
+            // A split that `datasets` finds keeps its files.
+            let prefix = if self.named(words[0]).is_some() { "train_" } else { "" };
+            if !own.is_empty() {
+                self.splits
+                    .insert(split.min(self.splits.len()), (format!("{prefix}{}", words[0]), own));
+            }
+        }
+        if self.origin == Origin::Whole {
+            self.origin = Origin::Marks;
+        }
+    }
+
+    /// Returns the files if they are one split.
+    pub(super) fn only_files(&self) -> Option<&[String]> {
+        let [(_, files)] = self.splits.as_slice() else { return None };
+        Some(files)
+    }
+
     fn named(&self, split: &str) -> Option<&Vec<String>> {
         self.splits.iter().find(|(name, _)| name == split).map(|(_, files)| files)
     }
@@ -87,6 +125,7 @@ impl Splits {
             (None, Origin::Whole) => Some(self.all()),
             (None, _) if split == "all" => Some(self.all()),
             (None, Origin::Declared) => None,
+            (None, Origin::Marks) => usual.and_then(|it| self.named(it)).cloned(),
             (None, Origin::Shards) => {
                 let is_it = |name: &str| has_word(name, split) || usual == Some(name);
                 let mut found = self.splits.iter().filter(|(name, _)| is_it(name));
@@ -112,11 +151,6 @@ impl Splits {
         let mut seen = HashSet::new();
         files.retain(|name| seen.insert(name.clone()));
         Ok(files)
-    }
-
-    /// Returns a warning if the `files` of a split belong to several, and nobody has asked for that.
-    pub(super) fn warning(&self, split: &str, files: &[String]) -> Option<String> {
-        if split == "all" || self.origin == Origin::Declared { None } else { joined_warning(files) }
     }
 
     fn all(&self) -> Vec<String> {

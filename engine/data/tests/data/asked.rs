@@ -111,7 +111,10 @@ fn the_columns_of_rewards_do_not_change_the_question() {
     let (bench, other) = (Bench::new(), json!([user("other"), assistant("a")]));
     let mapped = "dataset_format: alpaca\ndataset_columns: {instruction: problem}";
     for (row, keys) in [
-        (json!({"question": "q", "Context": "c", "answer": "a"}), ""),
+        (
+            json!({"question": "q", "Context": "c", "answer": "a"}),
+            "prompt_template: '{{ question }}'",
+        ),
         (json!({"question": "q", "text": "t"}), ""),
         (json!({"prompt": [user("q")], "messages": other}), ""),
         (json!({"problem": "q", "messages": other}), mapped),
@@ -136,7 +139,7 @@ fn a_conversation_beside_both_columns_of_answers_keeps_its_question() {
 }
 
 #[test]
-fn a_dropped_template_and_a_label_in_the_prompt_get_a_warning() {
+fn a_dropped_template_gets_a_warning_and_a_label_in_the_prompt_is_refused() {
     let trained = settings(CLASSIFIER).prompting();
     let reader = RowReader::new(&trained, true).unwrap();
     let [fitting, renamed] = [json!({"text": "x", "label": 1}), json!({"question": "x"})];
@@ -153,6 +156,6 @@ fn a_dropped_template_and_a_label_in_the_prompt_get_a_warning() {
     assert_eq!(unasked.unwrap(), ["other"]);
 
     let leaking = "prompt_template: '{{ text }} {{ label }}'\nid2label: [bad, good]";
-    let notes = Bench::with_template(TURNS).load(fitting.to_string(), leaking).unwrap().notes;
-    assert!(notes.join(" ").contains("`label`, which is the answer"), "{notes:?}");
+    let error = Bench::with_template(TURNS).load(fitting.to_string(), leaking).unwrap_err();
+    assert!(error.to_string().contains("`label`, which is the answer"), "{error}");
 }

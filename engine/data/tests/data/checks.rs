@@ -1,8 +1,8 @@
-//! Warnings about rows that load, but would teach something other than their author meant.
+//! Rows that can be read, but would teach something other than their author meant.
 
 use std::path::Path;
 
-use fleetune_data::{Dataset, Datasets, LocalFolder, ModelFormat, Request, Wanted, select};
+use fleetune_data::{Dataset, Datasets, ModelFormat, Result, RowReader, RowRules};
 use fleetune_spec::{DataFiles, ModelSpec, Notice};
 use serde_json::{Value, json};
 
@@ -24,27 +24,84 @@ fn assert_warning(rows: &Dataset, part: &str) {
     assert!(warnings.iter().all(|it| it.contains(part)), "{part}: {warnings:?}");
 }
 
+/// Asserts that the rows are refused with `part`, or have no warning if that is empty.
+fn assert_refusal(rows: Result<Dataset>, part: &str) {
+    if part.is_empty() {
+        return assert_warning(&rows.unwrap(), "");
+    }
+    let error = rows.expect_err(part).to_string();
+    assert!(error.contains(part), "{part}: {error}");
+}
+
 #[test]
 fn answers_of_a_pair_need_one_prompt() {
     let bench = Bench::new();
     let (why, how, yes, no) = (user("Why?"), user("How?"), assistant("Yes."), assistant("No."));
-    let with_input = json!({"input": "Why?", "chosen": "It is so.", "rejected": "It is not."});
     for (row, part) in [
-        (with_input.clone(), "`dataset_columns: {instruction: input}`"),
-        (json!({"query": "Why?", "chosen": [yes], "rejected": [no]}), "{instruction: query}"),
-        (json!({"topic": "Why?", "chosen": "Yes.", "rejected": "No."}), "follow no prompt"),
-        (json!({"prompt": "", "chosen": "Yes.", "rejected": "No."}), "follow no prompt"),
+        (json!({"topic": "Why?", "chosen": "Yes.", "rejected": "No."}), "{instruction: topic}"),
         (json!({"chosen": [why, yes], "rejected": [how, no]}), "follow different prompts"),
         (json!({"chosen": [why, yes, how, yes], "rejected": [why, no]}), ""),
         (json!({"question": "Why?", "input": "So.", "chosen": "Yes.", "rejected": "No."}), ""),
         (json!({"input": "Why?", "chosen": "Why? Yes.", "rejected": "Why? No."}), ""),
     ] {
-        assert_warning(&bench.load(row.to_string(), "task: dpo").unwrap(), part);
+        assert_refusal(bench.load(row.to_string(), "task: dpo"), part);
     }
-    let remedy = "task: dpo\ndataset_columns: {instruction: input}";
-    let mended = bench.load(with_input.to_string(), remedy).unwrap();
-    assert_warning(&mended, "");
-    assert_eq!(bench.shown(&mended).concat().matches("user\nWhy?").count(), 2);
+    let unasked = json!({"prompt": "", "chosen": "Yes.", "rejected": "No."});
+    assert_warning(&bench.load(unasked.to_string(), "task: dpo").unwrap(), "follow no prompt");
+
+    let pair = |other: &Value| json!({"chosen": [why, yes], "rejected": [other, no]});
+    let text = format!("{}\n{}\n{}", pair(&why), pair(&how), pair(&why));
+    let loaded = bench.load(text, "task: dpo").unwrap();
+    assert_warning(&loaded, "different prompts, so the row is left out");
+    assert_eq!(loaded.file_positions(), [0, 2]);
+}
+
+#[test]
+fn a_pair_keeps_its_question_under_any_usual_name() {
+    let bench = Bench::new();
+    let reader = RowReader::new(&settings("").prompting(), true).unwrap();
+    for row in [
+        json!({"input": "Why?", "chosen": "It is so.", "rejected": "It is not."}),
+        json!({"query": "Why?", "chosen": [assistant("Yes.")], "rejected": [assistant("No.")]}),
+    ] {
+        let loaded = bench.load(row.to_string(), "task: dpo").unwrap();
+        assert_eq!(loaded.notes, [""; 0]);
+        assert_eq!(bench.shown(&loaded).concat().matches("user\nWhy?").count(), 2);
+        assert_eq!(reader.read(row.as_object().unwrap()).unwrap().prompt, json!([user("Why?")]));
+        let stored = bench.load_by(RowRules::Fourth, &row.to_string(), "task: dpo");
+        assert_warning(&stored, "follow no prompt");
+        assert!(!bench.shown(&stored).concat().contains("Why?"));
+    }
+}
+
+#[test]
+fn a_question_needs_its_passage() {
+    let bench = Bench::new();
+    let row = json!({"instruction": "Why?", "context": "At sea.", "output": "So."}).to_string();
+    let other = json!({"instruction": "How?", "context": "", "output": "So."});
+    let text = format!("{other}\n{row}\n{other}");
+    assert_refusal(bench.load(text, ""), "add `input: context` to `dataset_columns`");
+    for (keys, is_shown) in [
+        ("dataset_columns: {input: context}", true),
+        ("prompt_template: '{{ context }} {{ instruction }}'", true),
+        ("prompt_template: '{{ instruction }}'", false),
+    ] {
+        assert_eq!(bench.preview(&row, keys)[0].contains("At sea."), is_shown, "{keys}");
+    }
+    assert_warning(&bench.load_by(RowRules::Fourth, &row, ""), "");
+    let named = "dataset_columns: {instruction: question, output: answer}";
+    for (row, keys, part) in [
+        (json!({"question": "Why?", "story": "At sea.", "answer": "So."}), named, "input: story"),
+        (json!({"question": "Why?", "context": "c", "answer": "So."}), "", "input: context"),
+        (json!({"prompt": "Why?", "passage": "At sea.", "completion": "So."}), "", "{{ passage }}"),
+        (json!({"prompt": "At sea. Why?", "passage": "At sea.", "completion": "So."}), "", ""),
+        (json!({"instruction": "Write.", "story": "At sea.", "output": "So."}), "", ""),
+    ] {
+        assert_refusal(bench.load(row.to_string(), keys), part);
+    }
+    let asked = json!({"question": "Why?", "context": "At sea."}).to_string();
+    let error = crate::prompts::load(&bench, "rows.jsonl", &asked, "").unwrap_err().to_string();
+    assert!(error.contains("input: context"), "{error}");
 }
 
 #[test]
@@ -79,20 +136,26 @@ fn a_model_with_vision_needs_the_images_of_its_rows() {
         ("<img>a.png</img>What?", "id", "7", "`<img>` gets no image"),
         ("<image>What is at <bbox>?", "image", "a.png", "`<bbox>` gets no coordinates"),
         ("<image>What?", "image", "a.png", ""),
+        ("What?", "source", "https://example.org/a.png", ""),
         ("Write an <img> for this file.", "input", "a.png", ""),
     ] {
         let row = json!({"instruction": question, column: cell, "output": "So."}).to_string();
         let paths = [bench.file("rows.jsonl", &row)];
         let rows = Dataset::load(&paths, &settings(""), Some(format.tokenizer()), &spec);
-        assert_warning(&rows.unwrap(), part);
+        assert_refusal(rows, part);
         if column != "image" {
             assert_warning(&bench.load(row, "").unwrap(), "");
         }
     }
+    let row = json!({"instruction": "What?", "photo": "a.png", "output": "So."});
+    let paths = [bench.file("rows.jsonl", row.to_string())];
+    let load = |keys| Dataset::load(&paths, &settings(keys), Some(format.tokenizer()), &spec);
+    assert_refusal(load("dataset_columns: {image: photo}"), "");
+    assert_warning(&load("prompt_template: '{{ instruction }}'").unwrap(), "column `photo`");
 }
 
 #[test]
-fn an_exclusion_that_is_not_followed_is_reported() {
+fn an_exclusion_that_cannot_be_followed_is_refused() {
     let bench = Bench::new();
     let (why, yes) = (user("Why?"), assistant("Yes."));
     let parts = json!([{"type": "text", "text": "Hm. ", "train": false}, {"text": "Yes."}]);
@@ -104,29 +167,12 @@ fn an_exclusion_that_is_not_followed_is_reported() {
     for (row, keys, part) in [
         (json!({"messages": [why, {"role": "assistant", "content": parts}]}), "", "on a part"),
         (json!({"conversations": [why, detailed]}), "", "`train: false` on a part"),
-        (json!({"messages": [why, yes], "train": false}), "", "`train: false` on a row"),
-        (chat.clone(), "assistant_only_loss: false", "set `assistant_only_loss: true`"),
         (pair, "task: dpo", "inside a completion"),
-        (chat, "", ""),
-        (json!({"messages": [{"role": "user", "content": parts}, yes], "weight": 0}), "", ""),
+        (chat.clone(), "", ""),
+        (json!({"messages": [{"role": "user", "content": parts}, yes]}), "", ""),
     ] {
-        assert_warning(&bench.load(row.to_string(), keys).unwrap(), part);
+        assert_refusal(bench.load(row.to_string(), keys), part);
     }
-}
-
-#[test]
-fn splits_are_joined_in_silence_only_on_request() {
-    for (ending, split, warnings) in
-        [("set", "train", 1), ("", "train", 0), ("", "train+test", 0), ("", "all", 0)]
-    {
-        let folder = tempfile::tempdir().unwrap();
-        for name in ["train", "test"] {
-            std::fs::write(folder.path().join(format!("{name}{ending}.csv")), "text\na\n").unwrap();
-        }
-        let wanted = &Wanted::Split(split.into());
-        let request = Request { title: "data", config: None, wanted, slices: folder.path() };
-        let notes = select(&mut LocalFolder::open(folder.path()).unwrap(), &request).unwrap().notes;
-        assert_eq!(notes.len(), warnings, "{split}: {notes:?}");
-        assert!(notes.iter().all(|it| it.contains("as one: trainset.csv, testset.csv;")));
-    }
+    let whole = bench.load(chat.to_string(), "assistant_only_loss: false").unwrap();
+    assert_warning(&whole, "set `assistant_only_loss: true`");
 }

@@ -1,6 +1,6 @@
 //! Labels in training rows: sets, marks of unlabelled rows, and the names that a file stores.
 
-use fleetune_data::{Datasets, LocalFolder, RowFiles, RowReader, class_names, joined};
+use fleetune_data::{Datasets, LocalFolder, RowFiles, RowReader, RowRules, class_names, joined};
 use fleetune_spec::DataFiles;
 use serde_json::json;
 
@@ -39,11 +39,11 @@ fn two_spellings_of_a_label_get_a_note() {
 }
 
 #[test]
-fn validation_rows_are_read_by_their_own_names_and_training_rows_get_a_warning() {
+fn validation_rows_are_read_by_their_own_names() {
     let bench = Bench::with_template(TURNS);
     let mut files = DataFiles::from(bench.file("train.jsonl", with_names(["bad", "good"])));
     let other = bench.file("other.jsonl", with_names(["good", "bad"]));
-    files.held_out = vec![other.clone()];
+    files.held_out = vec![other];
     files.cache = Some(bench.folder.path().join("cache"));
     let settings = settings(&format!("{CLASSIFIER}eval_dataset: other.jsonl"));
     let sets = Datasets::load(&files, &settings, Some(&bench.tokenizer), &spec(), 0).unwrap();
@@ -51,10 +51,41 @@ fn validation_rows_are_read_by_their_own_names_and_training_rows_get_a_warning()
     assert!(bench.shown(sets.held_out.as_ref().unwrap())[0].contains("good"));
     let taught = sets.train.taught_classes(&settings.prompting().layout);
     assert_eq!(taught.class_names.unwrap()["label"], ["bad", "good"]);
+}
 
-    let trained = bench.load_files(&[other], CLASSIFIER).unwrap();
-    assert!(bench.shown(&trained)[0].contains("bad"));
-    assert!(trained.notes.concat().contains("(ClassLabel) in column `label` differ"));
+#[test]
+fn training_rows_are_read_by_their_own_names_except_in_stored_work() {
+    let bench = Bench::with_template(TURNS);
+    let text = with_names(["good", "bad"]);
+    let trained = bench.load(&text, CLASSIFIER).unwrap();
+    assert!(bench.shown(&trained)[0].contains("good"));
+    // The result reads the same file alike, and so does the copy for generated validation answers.
+    let mut prompting = settings(CLASSIFIER).prompting();
+    prompting.layout = trained.taught_classes(&prompting.layout).over(&prompting.layout);
+    let mut reader = RowReader::new(&prompting, true).unwrap();
+    reader.use_class_names(&bench.file("test.jsonl", &text)).unwrap();
+    let asked = reader.read(json!({"text": "x", "label": 0}).as_object().unwrap()).unwrap();
+    assert_eq!(asked.answer.unwrap()["content"], "good");
+    let (copy, _) = trained.copy_whole_rows(512, bench.folder.path()).unwrap();
+    assert!(bench.preview_file(copy.path().to_owned(), CLASSIFIER)[0].contains("good"));
+
+    let stored = bench.load_by(RowRules::Fourth, &text, CLASSIFIER);
+    assert!(bench.shown(&stored)[0].contains("bad"));
+    assert!(stored.notes.concat().contains("(ClassLabel) in column `label` differ"));
+}
+
+#[test]
+fn later_training_files_get_the_codes_of_the_first_and_new_classes_follow() {
+    let bench = Bench::with_template(TURNS);
+    let names = [("a", ["bad", "good"]), ("b", ["good", "bad"]), ("c", ["new", "bad"])];
+    let files = names.map(|(name, names)| bench.file(&format!("{name}.jsonl"), with_names(names)));
+    let keys = "completion_template: '{{ label }}'";
+    let trained = bench.load_files(&files, keys).unwrap();
+    let shown = bench.shown(&trained);
+    let codes = shown.iter().map(|row| &row.split_once('[').unwrap().1[..1]);
+    assert_eq!(Vec::from_iter(codes), ["0", "1", "2"]);
+    let taught = trained.taught_classes(&settings(keys).prompting().layout);
+    assert_eq!(taught.class_names.unwrap()["label"], ["bad", "good", "new"]);
 }
 
 #[test]

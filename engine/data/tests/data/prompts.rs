@@ -48,34 +48,26 @@ fn every_layout_gives_the_prompt_and_keeps_its_answer() {
     let pair = json!({"chosen": [why, yes], "rejected": [why, no]});
     let same = json!({"chosen": [why, yes], "rejected": [why, yes]});
     let alpaca = json!({"Instruction": "Why?", "Output": "Yes"});
-    for (row, columns, noted) in [
-        (json!({"prompt": [why], "Level": 3}), json!({"Level": 3}), None),
-        (json!({"question": "Why?"}), json!({"question": "Why?"}), None),
-        (json!({"messages": [why]}), json!({}), None),
-        (json!({"messages": [why, yes]}), json!({"answer": "Yes"}), Some("answer")),
+    for (row, columns) in [
+        (json!({"prompt": [why], "Level": 3}), json!({"Level": 3})),
+        (json!({"question": "Why?"}), json!({"question": "Why?"})),
+        (json!({"messages": [why]}), json!({})),
+        (json!({"messages": [why, yes]}), json!({"answer": "Yes"})),
         (
             json!({"conversations": shared, "answer": 1}),
             json!({"answer": 1, "final_answer": "Yes"}),
-            Some("final_answer"),
         ),
-        (alpaca.clone(), alpaca, Some("Output")),
-        (json!({"prompt": [why], "completion": ""}), json!({"completion": ""}), Some("completion")),
-        (pair.clone(), pair.clone(), Some("chosen")),
-        (same.clone(), same, Some("chosen")),
-        (
-            json!({"prompt": "Why?", "chosen": [why, yes], "rejected": [why, no]}),
-            pair,
-            Some("chosen"),
-        ),
+        (alpaca.clone(), alpaca),
+        (json!({"prompt": [why], "completion": ""}), json!({"completion": ""})),
+        (pair.clone(), pair.clone()),
+        (same.clone(), same),
+        (json!({"prompt": "Why?", "chosen": [why, yes], "rejected": [why, no]}), pair),
     ] {
         let prompts = load(&bench, "rows.jsonl", &row.to_string(), "").unwrap();
         let prompt = prompts.get(0).unwrap().into_holder();
         assert_eq!(text_of(&bench, &prompt), ASKED, "{row}");
         assert_eq!((prompt.prompt, Value::from(prompt.columns)), (json!([why]), columns), "{row}");
-        match (noted, prompts.notes.as_slice()) {
-            (Some(name), [note]) => assert!(note.contains(&format!("column `{name}`")), "{note}"),
-            (noted, notes) => assert!(noted.is_none() && notes.is_empty(), "{row}: {notes:?}"),
-        }
+        assert_eq!(prompts.notes, [""; 0], "{row}");
     }
 }
 

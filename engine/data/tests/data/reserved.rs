@@ -29,7 +29,8 @@ fn a_system_column_is_a_cell_or_announced() {
     assert!(!shown.contains("VPN") && notes.contains("any prompt: column `system`"), "{notes}");
 
     let answering = format!("{KEYS}\ncompletion_template: '{{{{ system }}}}'");
-    assert!(read(&answering).1.contains("set `dataset_columns: {label: system}`"));
+    let error = bench.load(row.to_string(), &answering).unwrap_err().to_string();
+    assert!(error.contains("set `dataset_columns: {label: system}`"), "{error}");
     let (shown, _) = read(&format!("{answering}\ndataset_columns: {{label: system}}"));
     assert_eq!(shown.matches("VPN").count(), 1, "{shown}");
 }

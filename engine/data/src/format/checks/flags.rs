@@ -1,35 +1,68 @@
-//! Check that training follows the keys by which a row excludes text from the loss.
+//! Keys by which a row excludes itself or some text from the loss, and checks that training follows them.
 
-use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::recipe::{DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 use super::Finding;
 use crate::chat::conversation::{Role, TRAIN_FLAG_KEYS};
-use crate::column_names::Trait;
-use crate::format::filled::Filled;
+use crate::column_names::{Trait, column_key, is_spelling_of, written_name};
 use crate::format::names::TRAIN_FLAGS;
 use crate::format::{Kind, Sample, chats};
 use crate::rows::image_columns::items;
 use crate::values::truth_of;
 
-/// Checks a row with standard names for keys on all of it, or on a part of an answer.
-pub(in crate::format) fn check_row(
-    row: &Map<String, Value>,
-    filled: &Filled,
-    settings: &DataSettings,
-) -> Option<Finding> {
-    row.iter().find_map(|(name, cell)| match cell {
-        // A number in a column such as `weight` is more likely data.
-        Value::Bool(_) if !filled.reads(name, settings) => {
-            exclusion(name, cell).map(Finding::RowFlag)
+/// Flags whose columns can as well hold measurements, so that 0 and 1 are no truth values there.
+const MEASURES: [&str; 3] = ["loss", "masked", "training"];
+
+/// Columns that can exclude a whole row from training.
+pub(crate) struct RowFlags {
+    /// Names, each with the value that excludes a row.
+    flags: Vec<(&'static str, bool)>,
+    /// Whether rewards get the columns. All numbers are data then.
+    are_prompts: bool,
+}
+
+impl RowFlags {
+    /// Returns those that `layout` does not read as something else.
+    pub(crate) fn of(layout: &RowLayout, are_prompts: bool) -> Self {
+        let templates = layout.prompt_template.iter().chain(&layout.completion_template);
+        let code =
+            templates.flat_map(|it| it.split('{').skip(1).filter_map(|it| it.split('}').next()));
+        let code = Vec::from_iter(code.map(column_key));
+        let is_read = |name: &str| {
+            let mut named = layout.dataset_columns.values().chain(&layout.dataset_text_field);
+            named.any(|it| is_spelling_of(it, name)) || code.iter().any(|it| it.contains(name))
+        };
+        Self { flags: all_flags().filter(|(name, _)| !is_read(name)).collect(), are_prompts }
+    }
+
+    /// Returns the flag that excludes a row as its file has it, with its value. Removes all flags from
+    /// an example, because they are no text for a prompt.
+    pub(crate) fn take(&self, row: &mut Map<String, Value>) -> Option<String> {
+        let mut found = None;
+        for &(flag, excluding) in &self.flags {
+            let Some(name) = written_name(row, flag).cloned() else { continue };
+            let cell = &row[&name];
+            let is_number =
+                cell.is_number() || cell.as_str().is_some_and(|it| it.contains(['0', '1']));
+            let is_data = is_number && (self.are_prompts || MEASURES.contains(&flag));
+            let Some(value) = truth_of(cell).filter(|_| !is_data) else { continue };
+            if value == excluding && found.is_none() {
+                found = Some(format!("{name}: {cell}"));
+            }
+            if !self.are_prompts {
+                row.shift_remove(&name);
+            }
         }
-        Value::Array(_) | Value::Object(_)
-            if name != "prompt" && Trait::Messages.applies_to(name) =>
-        {
-            items(cell).iter().find_map(excluded_part).map(Finding::PartFlag)
-        }
-        _ => None,
-    })
+        found
+    }
+}
+
+/// Checks a row with standard names for keys on a part of an answer.
+pub(in crate::format) fn check_parts(row: &Map<String, Value>) -> Option<Finding> {
+    let lists =
+        row.iter().filter(|(name, _)| *name != "prompt" && Trait::Messages.applies_to(name));
+    lists.flat_map(|(_, cell)| items(cell)).find_map(excluded_part).map(Finding::PartFlag)
 }
 
 /// Checks that the excluded turns of a sample are masked.
@@ -64,9 +97,13 @@ fn excluded_part(message: &Value) -> Option<String> {
     chats::turn(message).is_ok_and(|it| it.role == Role::Assistant && it.learned).then_some(flag)
 }
 
+/// Iterates over all flags, each with the value that excludes.
+fn all_flags() -> impl Iterator<Item = (&'static str, bool)> {
+    TRAIN_FLAG_KEYS.into_iter().map(|it| (it, false)).chain(TRAIN_FLAGS)
+}
+
 /// Returns `key: value` if that would exclude a message from the loss.
 fn exclusion(key: &str, value: &Value) -> Option<String> {
-    let mut flags = TRAIN_FLAG_KEYS.into_iter().map(|it| (it, false)).chain(TRAIN_FLAGS);
-    let (_, excluding) = flags.find(|(name, _)| *name == key)?;
+    let (_, excluding) = all_flags().find(|(name, _)| *name == key)?;
     (truth_of(value) == Some(excluding)).then(|| format!("{key}: {value}"))
 }

@@ -11,7 +11,7 @@ use crate::format::Sample;
 use crate::rows::image_cells::DATA_URL;
 use crate::rows::image_columns::items;
 
-/// Longest text that is taken for a path or URL.
+/// Longest text that is taken for a path.
 const PATH_BYTES_MAX: usize = 1024;
 
 /// Returns the first column with an image, and the text that shows this: a path, or [`DATA_URL`].
@@ -22,6 +22,8 @@ pub(super) fn named_image(row: &Map<String, Value>) -> Option<(String, String)> 
             // `datasets` stores an image without a file in this form.
             Value::Null if item.get("bytes").is_some() => DATA_URL,
             Value::String(text) if text.starts_with(DATA_URL) => DATA_URL,
+            // No URL is fetched, so no key could show it.
+            Value::String(text) if text.contains("://") => return None,
             Value::String(text) if text.len() <= PATH_BYTES_MAX && is_image_file(text) => {
                 text.as_str()
             }

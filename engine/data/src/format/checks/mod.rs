@@ -1,13 +1,13 @@
 //! Checks for data that loads without an error, but would teach something other than its author meant.
 //!
-//! No check changes a row. The warnings about rows are stored with their tokens, so all commands give
-//! the same ones. Files are checked for [`splits`] where they are selected, because their names in the data set are
-//! known only there.
+//! Each [`Finding`] has a [`Treatment`]. The notices about rows are stored with their tokens, so all commands
+//! give the same ones.
 
-pub(super) mod flags;
+pub(crate) mod flags;
 mod images;
 mod leak;
 pub mod pairs;
+pub mod passages;
 pub(crate) mod splits;
 
 use std::mem::discriminant;
@@ -28,6 +28,12 @@ pub(crate) enum Finding {
     DifferentPrompts,
     /// `prompt_template` reads this column, which is the label.
     LabelInTemplate(String),
+    /// This column of the answer also becomes the system message.
+    AnswerAsSystem(String),
+    /// This column becomes the system message in place of `system_prompt`.
+    OtherSystem(String),
+    /// The question is about the text of a column that the prompt lacks.
+    UnreadPassage { column: String, can_be_input: bool },
     /// This column is meant for images, but the layout leaves it out.
     UnshownColumn(String),
     /// This column names an image that the model does not get.
@@ -36,7 +42,7 @@ pub(crate) enum Finding {
     ImageMark(&'static str),
     /// The mark of a bounding box stays text.
     BoxMark,
-    /// This key and value would exclude a whole row.
+    /// This key and value exclude a whole row.
     RowFlag(String),
     /// This key and value would exclude a part of a message.
     PartFlag(String),
@@ -46,10 +52,77 @@ pub(crate) enum Finding {
     TurnFlagInPreference,
 }
 
+/// What becomes of the rows with a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Treatment {
+    /// They are used, with a warning.
+    Warning,
+    /// The same, but the data is refused if most rows have it.
+    RefusalOfMost,
+    /// The data is refused.
+    Refusal,
+    /// They are left out with a warning, and the data is refused if most rows have it.
+    Omission,
+    /// They are left out as their author asks.
+    Exclusion,
+}
+
+/// Facts about a run that decide the [`Treatment`] of its findings.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Scope {
+    /// Whether the model takes images.
+    pub(crate) sees: bool,
+    /// `false` for stored work, whose rows stay as they were.
+    pub(crate) mends_rows: bool,
+    /// Whether the rows are only answered, and nothing is learned.
+    pub(crate) generates: bool,
+    /// Whether a `prompt_template` says which columns the model gets.
+    pub(crate) chooses_columns: bool,
+    /// Whether rows of several splits are asked for.
+    pub(crate) takes_several_splits: bool,
+}
+
 impl Finding {
+    fn treatment(&self, scope: Scope) -> Treatment {
+        match self {
+            _ if !scope.mends_rows => Treatment::Warning,
+            Self::RowFlag(_) => Treatment::Exclusion,
+            Self::DifferentPrompts | Self::PartFlag(_) | Self::TurnFlagInPreference => {
+                Treatment::Omission
+            }
+            Self::UnreadPassage { .. } => Treatment::Refusal,
+            Self::LabelInTemplate(_) | Self::AnswerAsSystem(_) if !scope.generates => {
+                Treatment::Refusal
+            }
+            Self::UnshownColumn(_) | Self::UnshownFile(_)
+                if scope.sees && !scope.chooses_columns =>
+            {
+                Treatment::RefusalOfMost
+            }
+            Self::PairWithoutPrompt(Some(_)) | Self::ImageMark(_) | Self::BoxMark => {
+                Treatment::RefusalOfMost
+            }
+            // The recipe asks for these, or the row has nothing that could be read instead.
+            Self::PairWithoutPrompt(None)
+            | Self::LabelInTemplate(_)
+            | Self::AnswerAsSystem(_)
+            | Self::OtherSystem(_)
+            | Self::UnshownColumn(_)
+            | Self::UnshownFile(_)
+            | Self::TurnFlag(_) => Treatment::Warning,
+        }
+    }
+
     /// Returns its warning if it is a fault of the layout, which also concerns an evaluation.
     pub(crate) fn layout_warning(&self) -> Option<Notice> {
-        matches!(self, Self::LabelInTemplate(_) | Self::UnshownColumn(_)).then(|| {
+        matches!(
+            self,
+            Self::LabelInTemplate(_)
+                | Self::AnswerAsSystem(_)
+                | Self::OtherSystem(_)
+                | Self::UnshownColumn(_)
+        )
+        .then(|| {
             let (fault, remedy) = self.fault_and_remedy();
             Notice::warning(format!("{fault}; {remedy}"))
         })
@@ -73,9 +146,37 @@ impl Finding {
                 format!("`prompt_template` reads the column `{column}`, which is the answer"),
                 "leave it out".into(),
             ),
+            Self::AnswerAsSystem(column) => (
+                format!(
+                    "the column `{column}` is in the answer, and also becomes the system message"
+                ),
+                format!("set `dataset_columns: {{label: {column}}}`, or rename it"),
+            ),
+            Self::OtherSystem(column) => (
+                format!("the column `{column}` replaces `system_prompt` in the rows that fill it"),
+                "if it is no system message, read it in `prompt_template`, or rename it".into(),
+            ),
+            Self::UnreadPassage { column, can_be_input } => {
+                let shown = match *can_be_input {
+                    true => format!("add `input: {column}` to `dataset_columns`"),
+                    false => {
+                        format!("write `{{{{ {column} }}}}` and the question in `prompt_template`")
+                    }
+                };
+                (
+                    format!("the question does not get the text of column `{column}`"),
+                    format!(
+                        "to show it, {shown}; to leave it out, write only the question in \
+                         `prompt_template`, such as \"{{{{ question }}}}\""
+                    ),
+                )
+            }
             Self::UnshownColumn(column) | Self::UnshownFile(column) => (
                 format!("the model does not see the images of column `{column}`"),
-                format!("to show them, set `dataset_columns: {{image: {column}}}`"),
+                format!(
+                    "to show them, set `dataset_columns: {{image: {column}}}`; to leave them out, \
+                     remove that column, or choose the others in `prompt_template`"
+                ),
             ),
             Self::ImageMark(mark) => (
                 format!("the mark `{mark}` gets no image and stays text"),
@@ -88,11 +189,11 @@ impl Finding {
                 "write them in its place".into(),
             ),
             Self::RowFlag(flag) => (
-                format!("`{flag}` on a row is ignored, so the row is learned"),
-                "remove such rows from the file".into(),
+                format!("`{flag}` excludes the row from training"),
+                "`dataset_split: all` takes such rows too".into(),
             ),
             Self::PartFlag(flag) => (
-                format!("`{flag}` on a part of a message is ignored, so the part is learned"),
+                format!("`{flag}` on a part of a message cannot be followed"),
                 "set it on the whole message, or move the part into the prompt".into(),
             ),
             Self::TurnFlag(key) => (
@@ -100,7 +201,8 @@ impl Finding {
                 format!("set `{key}: true`"),
             ),
             Self::TurnFlagInPreference => (
-                "a turn's `train: false` or similar key is ignored inside a completion".into(),
+                "a turn's `train: false` or similar key cannot be followed inside a completion"
+                    .into(),
                 "end the completion before that turn, or move the turn into the prompt".into(),
             ),
         }
@@ -114,11 +216,19 @@ struct Tally {
     rows: u64,
 }
 
+impl Tally {
+    /// Describes the fault in some of `all` rows, with its remedy. `effect` follows the fault.
+    fn text(&self, all: u64, effect: &str) -> String {
+        let Self { first, place, rows } = self;
+        let (fault, remedy) = first.fault_and_remedy();
+        format!("in {rows} of {all} rows, {fault}{effect} (first: {place}); {remedy}")
+    }
+}
+
 /// Checks of the rows of one data set.
 #[derive(Default)]
 pub(crate) struct RowChecks {
-    /// Whether the model takes images.
-    sees: bool,
+    scope: Scope,
     /// Column of the present row that names an image, and that name.
     named_image: Option<(String, String)>,
     rows: u64,
@@ -128,21 +238,30 @@ pub(crate) struct RowChecks {
 }
 
 impl RowChecks {
-    pub(crate) fn new(sees: bool) -> Self {
-        Self { sees, ..Self::default() }
+    pub(crate) fn new(scope: Scope) -> Self {
+        Self { scope, ..Self::default() }
     }
 
     /// Takes the next row as its file has it.
     pub(crate) fn begin_row(&mut self, row: &Map<String, Value>) {
         self.splits.add(row);
-        self.named_image = if self.sees { images::named_image(row) } else { None };
+        self.named_image = if self.scope.sees { images::named_image(row) } else { None };
     }
 
-    /// Checks the `line` that this row has become. `findings` are those of its parser.
-    pub(crate) fn end_row(&mut self, line: &Line, mut findings: Vec<Finding>, place: &str) {
-        let Some(sample) = line.samples.first() else { return };
+    /// Counts this row as left out by its `flag`.
+    pub(crate) fn exclude(&mut self, flag: String, place: &str) {
         self.rows += 1;
-        if self.sees && !findings.iter().any(|it| matches!(it, Finding::UnshownColumn(_))) {
+        self.count(Finding::RowFlag(flag), place);
+    }
+
+    /// Checks the `line` that this row has become, and returns whether it is used. `findings` are those
+    /// of its parser.
+    pub(crate) fn end_row(&mut self, line: &Line, mut findings: Vec<Finding>, place: &str) -> bool {
+        let Some(sample) = line.samples.first() else { return true };
+        self.rows += 1;
+        // Both samples of a pair can have the same.
+        findings.dedup();
+        if self.scope.sees && !findings.iter().any(|it| matches!(it, Finding::UnshownColumn(_))) {
             findings.extend(images::check(sample, self.named_image.take()));
         }
         if line.kind == Kind::One
@@ -150,30 +269,56 @@ impl RowChecks {
         {
             self.leaks.offer(|| exchange_of(sample, place));
         }
-        for first in findings {
-            let kind = discriminant(&first);
-            match self.tallies.iter_mut().find(|it| discriminant(&it.first) == kind) {
-                Some(tally) => tally.rows += 1,
-                None => self.tallies.push(Tally { first, place: place.to_owned(), rows: 1 }),
-            }
+        let is_used = findings.iter().all(|it| it.treatment(self.scope) != Treatment::Omission);
+        for finding in findings {
+            self.count(finding, place);
+        }
+        is_used
+    }
+
+    fn count(&mut self, first: Finding, place: &str) {
+        let kind = discriminant(&first);
+        match self.tallies.iter_mut().find(|it| discriminant(&it.first) == kind) {
+            Some(tally) => tally.rows += 1,
+            None => self.tallies.push(Tally { first, place: place.to_owned(), rows: 1 }),
         }
     }
 
-    /// Returns one warning for each kind of fault.
-    pub(crate) fn warnings(&self) -> Vec<Notice> {
+    /// Returns why the rows cannot be used, if they cannot.
+    pub(crate) fn refusal(&self) -> Option<String> {
         let all = self.rows;
-        let mut warnings = Vec::from_iter(self.splits.warning().map(Notice::warning));
-        for Tally { first, place, rows } in &self.tallies {
+        let refused = self.tallies.iter().find(|it| match it.first.treatment(self.scope) {
+            Treatment::Warning => false,
+            Treatment::RefusalOfMost | Treatment::Omission => 2 * it.rows > all,
+            Treatment::Refusal => true,
+            Treatment::Exclusion => it.rows == all,
+        });
+        let of_splits = self.held_out_fault().filter(|_| self.scope.mends_rows);
+        of_splits.or_else(|| refused.map(|it| it.text(all, "")))
+    }
+
+    /// Describes the held-out rows among the training rows, unless they are asked for.
+    fn held_out_fault(&self) -> Option<String> {
+        self.splits.fault().filter(|_| !self.scope.takes_several_splits)
+    }
+
+    /// Returns one notice for each kind of fault of rows that have no [`Self::refusal`].
+    pub(crate) fn notices(&self) -> Vec<Notice> {
+        let all = self.rows;
+        let mut warnings = Vec::from_iter(self.held_out_fault().map(Notice::warning));
+        for tally in &self.tallies {
             // A column of sources can name a few images among its other files.
-            if matches!(first, Finding::UnshownFile(_)) && 2 * rows <= all {
+            if matches!(tally.first, Finding::UnshownFile(_)) && 2 * tally.rows <= all {
                 continue;
             }
-            warnings.push(first.layout_warning().unwrap_or_else(|| {
-                let (fault, remedy) = first.fault_and_remedy();
-                Notice::warning(format!(
-                    "in {rows} of {all} rows, {fault} (first: {place}); {remedy}"
-                ))
-            }));
+            warnings.push(match tally.first.treatment(self.scope) {
+                Treatment::Exclusion => Notice::note(tally.text(all, "")),
+                Treatment::Omission => Notice::warning(tally.text(all, ", so the row is left out")),
+                Treatment::Warning | Treatment::RefusalOfMost | Treatment::Refusal => {
+                    let of_rows = || Notice::warning(tally.text(all, ""));
+                    tally.first.layout_warning().unwrap_or_else(of_rows)
+                }
+            });
         }
         warnings.extend(self.leaks.example().map(|place| {
             Notice::warning(format!(

@@ -4,11 +4,11 @@ use serde_json::{Map, Value};
 
 use super::Finding;
 use crate::chat::conversation::{Message, Role};
-use crate::column_names::{QUESTIONS, Trait, written_name};
+use crate::column_names::{QUESTIONS, Trait, is_known_column, written_name};
+use crate::format::columns::Columns;
 use crate::format::{Sample, chats};
 
-/// Returns the column with the question of a pair that has no prompt until `dataset_columns` names
-/// that column as `instruction`.
+/// Returns the column with the question of a pair that has no standard column for its prompt.
 #[must_use]
 pub fn question_of_pair(row: &Map<String, Value>) -> Option<&String> {
     let filled = |name: &str| written_name(row, name).filter(|name| !row[*name].is_null());
@@ -28,7 +28,11 @@ pub fn question_of_pair(row: &Map<String, Value>) -> Option<&String> {
 }
 
 /// Checks the `samples` of a row with standard names, if they are a pair.
-pub(crate) fn check(row: &Map<String, Value>, samples: &[Sample]) -> Option<Finding> {
+pub(in crate::format) fn check(
+    row: &Map<String, Value>,
+    columns: &Columns<'_>,
+    samples: &[Sample],
+) -> Option<Finding> {
     let [chosen, rejected] = samples else { return None };
     let has_prompt = match (chosen, prompt_of(chosen)) {
         (_, Some(prompt)) if Some(prompt) != prompt_of(rejected) => {
@@ -42,7 +46,11 @@ pub(crate) fn check(row: &Map<String, Value>, samples: &[Sample]) -> Option<Find
         }
         _ => true,
     };
-    (!has_prompt).then(|| Finding::PairWithoutPrompt(question_of_pair(row).cloned()))
+    (!has_prompt).then(|| {
+        let other = || columns.unread().find(|it| !is_known_column(it) && row[*it].is_string());
+        let column = question_of_pair(row).map(String::as_str).or_else(other);
+        Finding::PairWithoutPrompt(column.map(str::to_owned))
+    })
 }
 
 /// Returns the messages of a conversation before the first answer of its completion.

@@ -1,8 +1,8 @@
-//! Checks that the files and rows of one split do not have the names of several.
-
-use std::collections::BTreeMap;
+//! Names of splits, and the columns that assign rows to them.
 
 use serde_json::{Map, Value};
+
+use crate::column_names::is_known_column;
 
 /// Words that name each split in a path, the usual one first.
 pub(crate) const KEYWORDS: [&[&str]; 3] = [
@@ -16,79 +16,68 @@ pub(crate) fn split_named(name: &str) -> Option<usize> {
     KEYWORDS.iter().position(|words| words.iter().any(|word| name.eq_ignore_ascii_case(word)))
 }
 
-/// Columns whose first cell names a split, with their number of rows for each split.
-#[derive(Default)]
-pub(super) struct SplitColumns {
+/// Returns the index in [`KEYWORDS`] of the split that a cell names.
+pub(crate) fn split_in(row: &Map<String, Value>, column: &str) -> Option<usize> {
+    split_named(row.get(column)?.as_str()?.trim())
+}
+
+/// Columns whose first cell names a split, with their number of rows for each split. A standard column,
+/// such as `label`, is none of them.
+#[derive(Clone, Default)]
+pub(crate) struct SplitColumns {
     rows: u64,
     columns: Vec<(String, [u64; 3])>,
 }
 
 impl SplitColumns {
-    pub(super) fn add(&mut self, row: &Map<String, Value>) {
-        let split_in = |name: &str| split_named(row.get(name)?.as_str()?);
+    pub(crate) fn add(&mut self, row: &Map<String, Value>) {
         if self.rows == 0 {
-            let named = row.keys().filter(|name| split_in(name).is_some());
+            let named = row.keys().filter(|it| split_in(row, it).is_some() && !is_known_column(it));
             self.columns = named.map(|name| (name.clone(), [0; 3])).collect();
         }
         self.rows += 1;
         for (name, counts) in &mut self.columns {
-            if let Some(split) = split_in(name) {
+            if let Some(split) = split_in(row, name) {
                 counts[split] += 1;
             }
         }
     }
 
-    /// Returns a warning if a column assigns most rows to splits, and only some to training.
-    pub(super) fn warning(&self) -> Option<String> {
-        self.columns.iter().find_map(|(name, [train, validation, test])| {
-            let (held_out, all) = (validation + test, self.rows);
-            (*train > 0 && held_out > 0 && 2 * (train + held_out) > all).then(|| {
-                format!(
-                    "rows of different splits are read as one: the column `{name}` marks \
-                     {held_out} of {all} rows for validation or test; save each split as its own file"
-                )
-            })
-        })
+    /// Returns whether no column marks a held-out row among all rows, or among the first `enough`.
+    pub(crate) fn is_settled(&self, enough: Option<u64>) -> bool {
+        self.columns.is_empty()
+            || (enough.is_some_and(|rows| rows <= self.rows)
+                && self.columns.iter().all(|(_, [_, validation, test])| validation + test == 0))
     }
-}
 
-/// Returns one file of each split if `names` belong to several: training, validation, then test.
-///
-/// Files belong to different splits if words of their paths differ only in the keyword, as `trainset`
-/// and `testset` do. So `contest` beside `devices` names none, nor does `train/test_cases.csv` beside
-/// other files in `train`.
-fn joined_splits(names: &[String]) -> Vec<&str> {
-    // For the letters around a keyword: the files with such a word, and the splits that each names.
-    let mut forms: BTreeMap<String, BTreeMap<&str, [bool; 3]>> = BTreeMap::new();
-    for name in names {
-        for word in name.to_lowercase().split(|c: char| !c.is_alphabetic()) {
-            for (split, keywords) in KEYWORDS.iter().enumerate() {
-                for (before, after) in keywords.iter().filter_map(|it| word.split_once(*it)) {
-                    let files = forms.entry(format!("{before}*{after}")).or_default();
-                    files.entry(name.as_str()).or_default()[split] = true;
-                }
-            }
-        }
+    /// Returns the column that assigns most rows to splits, and only some to training.
+    pub(crate) fn marking(&self) -> Option<&str> {
+        let found = self.columns.iter().find(|(_, [train, validation, test])| {
+            let held_out = validation + test;
+            *train > 0 && held_out > 0 && 2 * (train + held_out) > self.rows
+        });
+        found.map(|(name, _)| name.as_str())
     }
-    for files in forms.values() {
-        if (0..KEYWORDS.len()).all(|split| files.values().any(|named| !named[split])) {
-            let first = |split: usize| files.iter().find(|(_, named)| named[split]).map(|it| *it.0);
-            return (0..KEYWORDS.len()).filter_map(first).collect();
-        }
-    }
-    Vec::new()
-}
 
-/// Returns a warning if the files `names`, which are read as one split, belong to several.
-pub(crate) fn joined_warning(names: &[String]) -> Option<String> {
-    let files = joined_splits(names);
-    (!files.is_empty()).then(|| {
-        format!(
-            "files of different splits are read as one: {}; name those for training in \
-             `dataset_name`, and those for validation in `eval_dataset`",
-            files.join(", ")
-        )
-    })
+    /// Returns the number of rows in each split of a column. Those without a mark are for training.
+    pub(crate) fn sizes(&self, column: &str) -> [u64; 3] {
+        let counts = self.columns.iter().find(|(name, _)| name == column).map(|it| it.1);
+        let [_, validation, test] = counts.unwrap_or_default();
+        [self.rows - validation - test, validation, test]
+    }
+
+    /// Describes the fault of training rows that have a [`Self::marking`] column. The selection of files
+    /// takes one split of a data set that has no others, but does not see the files of every job.
+    pub(super) fn fault(&self) -> Option<String> {
+        let name = self.marking()?;
+        let (all, [train, ..]) = (self.rows, self.sizes(name));
+        Some(format!(
+            "the column `{name}` marks {} of the {all} training rows for validation or test; give \
+             their file to the command line as a data set of its own, which takes its split `train`, \
+             or set `dataset_split: all` to train on them",
+            all - train
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -97,35 +86,17 @@ mod tests {
 
     #[test]
     fn a_column_of_splits_is_no_column_of_classes() {
-        let warning = |cells: &str| {
+        let sizes = |name: &str, cells: &str| {
             let mut columns = SplitColumns::default();
             for cell in cells.split(' ') {
-                columns.add(&Map::from_iter([("part".to_owned(), Value::from(cell))]));
+                columns.add(&Map::from_iter([(name.to_owned(), Value::from(cell))]));
             }
-            columns.warning()
+            columns.marking().map(|name| columns.sizes(name))
         };
-        assert!(warning("test Train val restval").unwrap().contains("`part` marks 2 of 4 rows"));
+        assert_eq!(sizes("part", "test Train val restval"), Some([2, 1, 1]));
+        assert_eq!(sizes("label", "test train"), None);
         for cells in ["train train", "train bus car", "valid invalid", "train test bus car"] {
-            assert_eq!(warning(cells), None, "{cells}");
-        }
-    }
-
-    #[test]
-    fn names_that_differ_in_a_keyword_are_splits() {
-        for (names, joined) in [
-            (
-                "devset.csv testset_refs.csv trainset.csv",
-                "trainset.csv devset.csv testset_refs.csv",
-            ),
-            ("myTestData/a.csv myTrainingData/a.csv", "myTrainingData/a.csv myTestData/a.csv"),
-            ("notes.csv test.csv train1.csv train2.csv", "train1.csv test.csv"),
-            ("contest.csv devices.csv retrieval.csv trains.csv", ""),
-            ("train/a.csv train/test_cases.csv train/dev_tools.csv", ""),
-            ("dev.csv valid.csv validation.csv", ""),
-            ("train_test.csv", ""),
-        ] {
-            let names = Vec::from_iter(names.split(' ').map(str::to_owned));
-            assert_eq!(joined_splits(&names).join(" "), joined);
+            assert_eq!(sizes("part", cells), None, "{cells}");
         }
     }
 }

@@ -1,0 +1,161 @@
+//! Rows that a column, a flag or the name of their file keeps out of training.
+
+use std::path::Path;
+
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::{
+    Datasets, LocalFolder, Next, RecipeData, Request, RowRules, Selection, Wanted, for_each_row,
+    select_with,
+};
+use fleetune_spec::{DataFiles, Recipe};
+use serde_json::json;
+
+use crate::bench::{Bench, settings, spec};
+
+const MARKED: &str = "text,split\na,train\nb,test\nc,val\nd,\ne,Train\n";
+
+fn recipe(keys: &str) -> Recipe {
+    Recipe::read(&format!("model_name_or_path: base\ndataset_name: rows\n{keys}")).unwrap()
+}
+
+/// Selects rows as a recipe with `keys` does. Returns their texts and the notes of the reader.
+fn selected(path: &Path, wanted: &Wanted, keys: &str) -> (String, Vec<String>) {
+    let slices = tempfile::tempdir().unwrap();
+    let request = Request { title: "set", config: None, wanted, slices: slices.path() };
+    let mut reader = FileOptions::of(recipe(keys).keys()).reader().unwrap();
+    let Selection { files, notes, .. } =
+        select_with(&mut reader, &mut LocalFolder::open(path).unwrap(), &request).unwrap();
+    assert_eq!(notes, [""; 0]);
+    let mut texts = String::new();
+    for file in files {
+        let read = for_each_row(&file, |row| {
+            texts += row.columns["text"].as_str().unwrap();
+            Ok(Next::Row)
+        });
+        read.unwrap();
+    }
+    (texts, reader.into_notes())
+}
+
+fn split(text: &str) -> Wanted {
+    Wanted::Split(text.into())
+}
+
+fn held_out() -> Wanted {
+    Wanted::HeldOut { training: "train".into() }
+}
+
+#[test]
+fn a_column_gives_the_splits_of_a_table() {
+    let bench = Bench::new();
+    let path = bench.file("all.csv", MARKED);
+    for (wanted, keys, expected) in [
+        (split("train"), "", "ade"),
+        (split("test"), "", "b"),
+        (split("dev"), "", "c"),
+        (held_out(), "", "c"),
+        (split("train[:1]"), "", "a"),
+        (split("train[:2]+test"), "", "adb"),
+        (split("all"), "", "abcde"),
+        (split("train"), "task: generate", "abcde"),
+        (split("test"), "task: generate\ndataset_split: test", "b"),
+        (split("train"), "defaults_edition: 1", "abcde"),
+    ] {
+        assert_eq!(selected(&path, &wanted, keys).0, expected, "{wanted:?} {keys}");
+    }
+    let notes = selected(&path, &split("train"), "").1;
+    assert!(notes[0].contains("`split`, 3 of 5 rows are the split train"), "{notes:?}");
+}
+
+#[test]
+fn a_shard_of_only_test_rows_is_left_out_unless_it_is_named() {
+    let bench = Bench::new();
+    bench.file("1.csv", "text,split\na,train\nb,train\n");
+    let second = bench.file("2.csv", "text,split\nc,test\n");
+    assert_eq!(selected(bench.folder.path(), &split("train"), "").0, "ab");
+    assert_eq!(selected(bench.folder.path(), &held_out(), "").0, "c");
+    assert_eq!(selected(&second, &split("train"), "").0, "c");
+}
+
+#[test]
+fn names_such_as_testset_give_the_splits_of_a_folder_or_a_pattern() {
+    let bench = Bench::new();
+    for (name, text) in [("devset", "d"), ("testset", "t"), ("trainset", "r")] {
+        bench.file(&format!("{name}.csv"), format!("text\n{text}\n"));
+    }
+    for path in [bench.folder.path().to_owned(), bench.folder.path().join("*.csv")] {
+        for (wanted, keys, expected) in [
+            (split("train"), "", "r"),
+            (held_out(), "", "d"),
+            (split("train+test"), "", "rt"),
+            (split("all"), "", "dtr"),
+            (split("train"), "defaults_edition: 1", "dtr"),
+        ] {
+            assert_eq!(selected(&path, &wanted, keys).0, expected, "{wanted:?} {keys}");
+        }
+    }
+}
+
+#[test]
+fn a_run_refuses_marked_test_rows_that_no_selection_has_removed() {
+    let bench = Bench::new();
+    let files = [bench.file("all.csv", MARKED)];
+    let error = bench.load_files(&files, "").unwrap_err().to_string();
+    assert!(error.contains("`split` marks 2 of the 5 training rows"), "{error}");
+    for keys in ["dataset_split: all", "dataset_split: train+test"] {
+        assert_eq!(bench.load_files(&files, keys).unwrap().len(), 5);
+    }
+}
+
+#[test]
+fn a_flag_keeps_its_row_out_of_training() {
+    let bench = Bench::new();
+    for (name, kept, excluded) in [
+        ("train", json!(true), json!(false)),
+        ("Train", json!("TRUE"), json!("FALSE")),
+        ("weight", json!(1), json!(0)),
+        ("masked", json!(false), json!(true)),
+    ] {
+        let row = |text: &str, flag| json!({"text": text, name: flag});
+        let text = format!("{}\n{}\n{}", row("a", &kept), row("b", &excluded), row("c", &kept));
+        let loaded = bench.load(&text, "").unwrap();
+        assert_eq!(loaded.file_positions(), [0, 2], "{text}");
+        let [note] = loaded.notes.as_slice() else { panic!("{:?}", loaded.notes) };
+        assert!(note.starts_with("in 1 of 3 rows") && note.contains(name), "{note}");
+        assert_eq!(bench.load(&text, "dataset_split: all").unwrap().len(), 3);
+    }
+    let error = bench.load(r#"{"text": "a", "train": false}"#, "").unwrap_err().to_string();
+    assert!(error.contains("`train: false` excludes the row"), "{error}");
+}
+
+#[test]
+fn a_column_that_is_data_and_a_validation_file_have_no_flags() {
+    let bench = Bench::new();
+    for (row, keys) in [
+        (json!({"text": "a", "loss": 0}), ""),
+        (json!({"text": "a", "weight": 0}), "completion_template: '{{ weight }}'"),
+        (json!({"instruction": "a", "train": "false"}), "dataset_columns: {output: train}"),
+    ] {
+        assert_eq!(bench.load(row.to_string(), keys).unwrap().len(), 1, "{row}");
+    }
+    let mut files = DataFiles::from(bench.file("rows.jsonl", r#"{"text": "a", "train": true}"#));
+    files.held_out = vec![bench.file("held.jsonl", r#"{"text": "b", "train": false}"#)];
+    let settings = settings("eval_dataset: held.jsonl");
+    let sets = Datasets::load(&files, &settings, Some(&bench.tokenizer), &spec(), 0).unwrap();
+    assert_eq!(sets.held_out.unwrap().len(), 1);
+}
+
+#[test]
+fn stored_work_keeps_its_rows_also_beside_new_work_in_one_cache() {
+    let bench = Bench::new();
+    let text = "{\"input_ids\": [5, 6]}\n{\"input_ids\": [7, 8], \"train\": false}";
+    let mut files = DataFiles::from(bench.file("rows.jsonl", text));
+    files.cache = Some(bench.folder.path().join("cache"));
+    for (keys, expected) in
+        [("", 1), ("defaults_edition: 1", 2), ("dataset_split: all", 2), ("", 1)]
+    {
+        let (recipe, spec) = (recipe(&format!("dataset_format: tokenized\n{keys}")), spec());
+        let sets = RecipeData::new(&files, &recipe, &spec, None).rows(RowRules::Current, None);
+        assert_eq!(sets.unwrap().train.len(), expected, "{keys}");
+    }
+}
