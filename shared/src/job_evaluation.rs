@@ -6,6 +6,7 @@
 use fleetune_spec::input_names::EvalFile;
 use fleetune_spec::recipe::metric::{is_likelihood_score, is_scorer_metric};
 use fleetune_spec::recipe::settings::scorer::{Scorer, judge_names};
+use fleetune_spec::recipe::settings::text_score::TextMeasure;
 use fleetune_spec::recipe::settings::tools::ToolSettings;
 use fleetune_spec::recipe::validate::scorers::ScorerList;
 use serde_json::{Map, Value, json};
@@ -13,7 +14,8 @@ use serde_json::{Map, Value, json};
 use crate::conditions::{Aspect, Condition, Conditions};
 use crate::inputs::{InputKind, JobInputs};
 use crate::recipe::eval_metric_name;
-use crate::score_rules::ScoreRules;
+use crate::score_rules::{Correction, ScoreRules};
+use crate::trained_rows::TrainedRows;
 use crate::view::JobView;
 use crate::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, TrainSummary, Work,
@@ -24,6 +26,8 @@ const TOOLS: &str = "tools";
 /// Option that changes no score, so an evaluation with it counts as the one without it, once its
 /// options are read.
 const PROBABILITY: &str = "probability";
+/// Option that counts as a part of the token limit, and so concerns no likelihood.
+const LIMIT_FOLLOWS: &str = "limit_follows_answers";
 
 /// Returns whether the scores of an evaluation show that it generated nothing, so that its token limit had no effect.
 #[must_use]
@@ -43,6 +47,10 @@ pub struct JobEvaluation {
     inputs: Vec<Input>,
     /// `None` if the view of the job lacks it.
     max_new_tokens: Option<u32>,
+    /// Whether rows with longer expected answers get a higher limit; `false` until the options are read.
+    limit_follows: bool,
+    /// Hash of the result's record of [`TrainedRows`].
+    trained_rows: Option<BlobHash>,
     /// Options that differ from their defaults.
     options: Option<Map<String, Value>>,
     scorers: Option<ScorerList>,
@@ -64,7 +72,12 @@ impl JobEvaluation {
     #[must_use]
     pub fn of_view(job: &JobView) -> Self {
         let rules = ScoreRules::of(job.artifact.as_ref());
-        Self { rules, ..Self::new(&job.inputs, job.max_new_tokens) }
+        let record = job.artifact.as_ref().and_then(|it| it.file(TrainedRows::FILE));
+        Self {
+            rules,
+            trained_rows: record.map(|it| it.blob),
+            ..Self::new(&job.inputs, job.max_new_tokens)
+        }
     }
 
     fn new(inputs: &[Input], max_new_tokens: Option<u32>) -> Self {
@@ -74,7 +87,15 @@ impl JobEvaluation {
             inputs.files().filter(|it| matches!(it.role, InputRole::Data | InputRole::Reward));
         let options = if has_options { None } else { Some(Map::new()) };
         let rules = ScoreRules::Unknown;
-        Self { inputs: own.cloned().collect(), max_new_tokens, options, scorers: None, rules }
+        Self {
+            inputs: own.cloned().collect(),
+            max_new_tokens,
+            limit_follows: false,
+            trained_rows: None,
+            options,
+            scorers: None,
+            rules,
+        }
     }
 
     /// Iterates over the files with the rows.
@@ -88,18 +109,23 @@ impl JobEvaluation {
         Vec::from_iter(self.rows().map(|it| it.file.name.as_str())).join("+")
     }
 
-    /// Returns the hashes of the rows and their images.
+    /// Returns the hashes of the rows and their images, and of the record of those that were trained on.
     #[must_use]
     pub fn row_hashes(&self) -> Vec<BlobHash> {
-        self.hashes(|kind| matches!(kind, InputKind::Rows | InputKind::ImagePack))
+        self.hashes(is_of_rows).into_iter().chain(self.trained_rows).collect()
+    }
+
+    /// Returns a value that is equal if the same trained rows of a file are left out; `None` if none is.
+    #[must_use]
+    pub fn left_out_rows(&self) -> Option<BlobHash> {
+        self.trained_rows.filter(|record| TrainedRows::leaves_out(*record))
     }
 
     /// Returns those and the hashes of the options, by which `compare` names its columns.
     #[must_use]
     pub fn column_hashes(&self) -> Vec<BlobHash> {
-        self.hashes(|kind| {
-            matches!(kind, InputKind::Rows | InputKind::ImagePack) || is_option(kind)
-        })
+        let of_inputs = self.hashes(|kind| is_of_rows(kind) || is_option(kind));
+        of_inputs.into_iter().chain(self.trained_rows).collect()
     }
 
     /// Iterates over the files with the options and with the scorers, in this order.
@@ -119,7 +145,9 @@ impl JobEvaluation {
     pub fn read(&mut self, file: &ArtifactFile, content: &[u8]) {
         match (EvalFile::of_data(file.name.as_str()), serde_json::from_slice(content)) {
             (Some(EvalFile::Options), Ok(Value::Object(mut options))) => {
-                let plain = options.shift_remove(PROBABILITY).map(|_| json!(options).to_string());
+                self.limit_follows = options.shift_remove(LIMIT_FOLLOWS).is_some();
+                let is_shorter = options.shift_remove(PROBABILITY).is_some() || self.limit_follows;
+                let plain = is_shorter.then(|| json!(options).to_string());
                 options.retain(|_, value| !value.is_null() && *value != json!({}));
                 if let Some(plain) = plain {
                     self.replace_options(file, (!options.is_empty()).then_some(&plain));
@@ -191,14 +219,15 @@ impl JobEvaluation {
         self.hashes(is_of_scorer)
     }
 
-    /// Returns whether both are known to measure the same rows, under any prompt.
+    /// Returns whether both are known to be given the same rows, under any prompt. They can
+    /// [leave out](Self::left_out_rows) different ones.
     #[must_use]
     pub fn has_rows_of(&self, other: &Self) -> bool {
         let choice = |it: &Self| {
             let options = it.options.as_ref()?;
             Some(["limit", "sample"].map(|key| options.get(key).cloned()))
         };
-        self.row_hashes() == other.row_hashes()
+        self.hashes(is_of_rows) == other.hashes(is_of_rows)
             && choice(self).is_some()
             && choice(self) == choice(other)
     }
@@ -210,7 +239,7 @@ impl JobEvaluation {
             exact: self.options.clone().map(Value::Object),
             rough: Some(json!(self.hashes(is_option))),
         };
-        let limit = self.token_limit(score).map(Value::from);
+        let limit = self.token_limit(score);
         Conditions::from([
             (Aspect::Rows, Condition::exactly(Some(json!(self.row_hashes())))),
             (Aspect::Scorer, self.scorer(score)),
@@ -235,7 +264,8 @@ impl JobEvaluation {
             None => vec!["with options".to_owned()],
         };
         let limit = scores.find_map(|score| self.token_limit(score));
-        all.extend(limit.map(|limit| format!("{MAX_NEW_TOKENS} {limit}")));
+        let text = |limit: Value| limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
+        all.extend(limit.map(|limit| format!("{MAX_NEW_TOKENS} {}", text(limit))));
         all
     }
 
@@ -249,8 +279,9 @@ impl JobEvaluation {
         }
     }
 
-    fn token_limit(&self, score: &str) -> Option<u32> {
-        self.max_new_tokens.filter(|_| !is_likelihood_score(score))
+    fn token_limit(&self, score: &str) -> Option<Value> {
+        let tokens = self.max_new_tokens.filter(|_| !is_likelihood_score(score))?;
+        Some(if self.limit_follows { json!(format!("{tokens} or more")) } else { json!(tokens) })
     }
 
     fn scorer(&self, score: &str) -> Condition {
@@ -274,12 +305,22 @@ impl JobEvaluation {
                     let files = JobInputs(&self.inputs).digest_of(|it| it.fills(&slot));
                     json!([format!("{:?}", encoder.measure), files])
                 }
+                None if self.has_suited_tokenizer(scorer) => {
+                    json!([format!("{:?}", scorer.kind), "suited"])
+                }
                 None => json!(format!("{:?}", scorer.kind)),
             },
         };
         let files = self.hashes(|it| is_of_scorer(it) || *it == InputKind::Eval(EvalFile::Scorers));
         let exact = self.scorers().iter().find(|it| it.name == score).map(identity);
         Condition { exact, rough: Some(json!(files)) }
+    }
+
+    fn has_suited_tokenizer(&self, scorer: &Scorer) -> bool {
+        self.rules.has(Correction::SuitedTokenizer)
+            && scorer
+                .text_score()
+                .is_some_and(|it| it.measure == TextMeasure::Bleu { tokenize: None })
     }
 
     fn file(&self, which: EvalFile) -> Option<&Input> {
@@ -290,6 +331,10 @@ impl JobEvaluation {
         let wanted = self.inputs.iter().filter(|it| is_wanted(&InputKind::of(it)));
         wanted.map(|it| it.file.blob).collect()
     }
+}
+
+fn is_of_rows(kind: &InputKind) -> bool {
+    matches!(kind, InputKind::Rows | InputKind::ImagePack)
 }
 
 fn is_option(kind: &InputKind) -> bool {
@@ -346,6 +391,32 @@ mod tests {
         for other in [Some(("a.py", "raise", 2)), Some(("a.py", "pass", 3)), None] {
             assert_eq!(found(other), [(Aspect::Setting("tools".into()), true)], "{other:?}");
         }
+    }
+
+    #[test]
+    fn a_limit_that_follows_the_answers_concerns_only_completions() {
+        let (usual, raised) = (read(None), read(Some(r#"{"limit_follows_answers":true}"#)));
+        assert_eq!(raised.column_hashes(), usual.column_hashes());
+        assert_eq!(raised.conditions("loss"), usual.conditions("loss"));
+        assert_ne!(raised.conditions("exact_match"), usual.conditions("exact_match"));
+        assert_eq!(raised.settings(["rougeL".to_owned()].iter()), ["max_new_tokens 64 or more"]);
+    }
+
+    #[test]
+    fn other_trained_rows_are_other_rows() {
+        let records = [TrainedRows::All, TrainedRows::at(0..2), TrainedRows::at(1..3)];
+        let [all, first, second] = records.map(|it| {
+            let record = BlobHash(blake3::hash(it.record().as_bytes()).into());
+            JobEvaluation { trained_rows: Some(record), ..read(None) }
+        });
+        for other in [&read(None), &all, &second] {
+            assert_ne!(
+                first.conditions("loss")[&Aspect::Rows],
+                other.conditions("loss")[&Aspect::Rows]
+            );
+            assert_ne!(first.column_hashes(), other.column_hashes());
+        }
+        assert!(all.left_out_rows().is_none() && first.left_out_rows().is_some());
     }
 
     #[test]

@@ -82,6 +82,7 @@ pub mod sweep_control;
 pub mod sweep_ranking;
 pub mod sweep_view;
 mod telemetry;
+pub mod trained_rows;
 pub mod trial_label;
 pub mod trial_tests;
 mod user_limits;

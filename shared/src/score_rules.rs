@@ -15,7 +15,7 @@ use crate::conditions::{Aspect, Condition, Conditions, differences};
 use crate::inputs::{InputKind, JobInputs};
 use crate::{Artifact, BlobHash, TrainSummary};
 
-/// Rule of version 0.8.0 that gives other scores than earlier versions do.
+/// Rule that gives other scores than earlier versions do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Correction {
@@ -25,18 +25,23 @@ pub enum Correction {
     RenderedChoices,
     /// The answer of a few-shot example has the white space that training gives it.
     RenderedExamples,
+    /// BLEU has another tokenizer than `13a` without naming it. It comes with version 0.9.0, and is a
+    /// [condition of the scorer](ScoreRules::has).
+    SuitedTokenizer,
 }
 
 impl Correction {
-    const ALL: [Self; 3] = [Self::LongAnswers, Self::RenderedChoices, Self::RenderedExamples];
+    const ALL: [Self; 4] =
+        [Self::LongAnswers, Self::RenderedChoices, Self::RenderedExamples, Self::SuitedTokenizer];
 
-    /// Returns whether it can change a score, by its name in `fleetune eval`.
+    /// Returns whether it is of version 0.8.0 and can change a score, by its name in `fleetune eval`.
     #[must_use]
     pub fn changes(self, score: &str) -> bool {
         match self {
             Self::LongAnswers => matches!(score, "exact_match" | "macro_f1"),
             Self::RenderedChoices => matches!(score, "acc" | "acc_norm"),
             Self::RenderedExamples => true,
+            Self::SuitedTokenizer => false,
         }
     }
 
@@ -44,7 +49,7 @@ impl Correction {
     fn may_concern(self, inputs: JobInputs<'_>) -> bool {
         let has_options = inputs.has(InputKind::Eval(EvalFile::Options));
         match self {
-            Self::LongAnswers => true,
+            Self::LongAnswers | Self::SuitedTokenizer => true,
             Self::RenderedChoices => has_options || inputs.has(InputKind::ImagePack),
             Self::RenderedExamples => has_options,
         }
@@ -97,6 +102,12 @@ impl ScoreRules {
         let Some(file) = saved.file(Self::FILE) else { return Self::Earlier };
         let known = RECORDS.iter().find(|(hash, _)| *hash == file.blob);
         known.map_or(Self::Unknown, |(_, set)| Self::Corrected(set.clone()))
+    }
+
+    /// Returns whether the result records a correction.
+    #[must_use]
+    pub fn has(&self, correction: Correction) -> bool {
+        matches!(self, Self::Corrected(all) if all.contains(&correction))
     }
 
     /// Returns the condition of a score, by its name in `fleetune eval`: whether it is corrected. One

@@ -97,6 +97,7 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     verdict. Earlier versions do not write it.
 - `spoiled`: If a setting has [spoiled the row](evaluation.md#spoiled-rows), a list with
     `emptied_by_stop`, `stop_in_expected` or `over_token_limit`.
+- `token_limit`: The row's own limit, if its expected answer has [raised it](evaluation.md#the-token-limit).
 - `probability`: With `--probability`, the product of the probabilities of the completion's tokens.
 - `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
 - `sample_correct`: The verdict of a sample answer to a label, a call or JSON. No score counts it.

@@ -12,6 +12,7 @@ use fleetune_shared::result_files::{
 };
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::ScoreRules;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 14] = [
+const COMPANIONS: [&str; 15] = [
     "adapter_config.json",
     Artifact::ANSWERS,
     Artifact::BASE_ANSWERS,
@@ -38,6 +39,7 @@ const COMPANIONS: [&str; 14] = [
     ScoreMarks::FILE,
     ScoreRules::FILE,
     TRAINED_PROMPTS_FILE,
+    TrainedRows::FILE,
     TRAINING_ANSWERS_FILE,
     VALIDATION_ROWS_FILE,
 ];

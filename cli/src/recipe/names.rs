@@ -9,7 +9,8 @@ use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
-use fleetune_shared::{ArtifactKind, JobRef};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::{ArtifactFile, ArtifactKind, JobId, JobRef};
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
@@ -144,12 +145,29 @@ pub(crate) async fn source_of_version(
     files: ModelFiles,
 ) -> Result<ModelSource, Failure> {
     let ModelVersion { weights, origin, .. } = &version.version;
-    if weights.kind() == ArtifactKind::Model {
-        return stored_base(context, &weights.model_files, &origin.name, &[], files).await;
+    let (client, mut own) = (context.client()?, weights.artifact());
+    // The version withholds its prompts, but the readers of its job have them.
+    if let Some(withheld) = own.files.iter_mut().find(|it| it.name.as_str() == TRAINED_PROMPTS_FILE)
+        && let Some(prompts) = Box::pin(trained_prompts_of(&client, origin.job)).await?
+    {
+        *withheld = prompts;
     }
-    let adapter = weights.artifact();
-    announce_download(context, &adapter)?;
-    Ok(fetch_result(&context.client()?, &adapter, &context.output).await?.into())
+    if own.kind == ArtifactKind::Model {
+        return stored_base(context, &own.files, &origin.name, &[], files).await;
+    }
+    announce_download(context, &own)?;
+    Ok(fetch_result(&client, &own, &context.output).await?.into())
+}
+
+/// Returns the hashes of the prompts that a job has trained on, if it still has them and the user may read it.
+pub(crate) async fn trained_prompts_of(
+    client: &Client,
+    job: Option<JobId>,
+) -> Result<Option<ArtifactFile>, Failure> {
+    let job = client.readable_jobs(job.as_slice()).await?.pop();
+    let stored =
+        job.filter(|it| it.files_removed_ms.is_none()).and_then(|it| it.artifact.or(it.checkpoint));
+    Ok(stored.and_then(|it| it.file(TRAINED_PROMPTS_FILE).cloned()))
 }
 
 /// Returns the error for a model in the place of an adapter.

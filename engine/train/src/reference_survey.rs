@@ -6,7 +6,8 @@ use fleetune_analysis::scores::BleuTokenizer;
 use fleetune_data::{Markup, Prompts};
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
-use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::defaults::EvalDefaults;
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerRole};
 use fleetune_shared::recipe::settings::text_score::{TextMeasure, TextScore};
 use serde_json::{Map, Value};
 
@@ -88,11 +89,20 @@ impl<'a> ReferenceSurvey<'a> {
         Err(EngineError::input(format!("{title} has no reference, since no row has {why}")))
     }
 
-    /// Returns notices about rows without a reference, and about a tokenizer that finds no words.
-    pub(crate) fn notices(&self) -> Vec<Notice> {
+    /// Returns the tokenizer that the references of a BLEU scorer need, if it names none and `13a` is unsuited.
+    pub(crate) fn suited_tokenizer(&self, scorer: &str) -> Option<&'static str> {
+        self.found.iter().find(|it| it.scorer.name == scorer)?.suited_tokenizer()
+    }
+
+    /// Returns notices about rows without a reference, and about the tokenizer of BLEU.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] for a reward whose tokenizer finds no words. A reward sees no whole file, from
+    /// which it could choose another.
+    pub(crate) fn notices(&self, defaults: EvalDefaults) -> Result<Vec<Notice>> {
         let mut notices = Vec::new();
-        for &Found { scorer, rows, chinese, unspaced, .. } in &self.found {
-            let title = scorer.title();
+        for found in &self.found {
+            let (title, rows) = (found.scorer.title(), found.rows);
             if (1..self.rows).contains(&rows) {
                 notices.push(Notice::note(format!(
                     "rows without a reference get no score from {title}: {} of {}",
@@ -100,19 +110,28 @@ impl<'a> ReferenceSurvey<'a> {
                     self.rows
                 )));
             }
-            if 2 * (chinese + unspaced) > rows {
-                let name = if chinese > unspaced { "zh" } else { "char" };
-                notices.push(Notice::warning(format!(
-                    "{title}: most references have no spaces between their words, so the default \
-                     tokenizer takes whole phrases for words; write `bleu: {{tokenize: {name}}}`"
-                )));
-            }
+            let Some(name) = found.suited_tokenizer() else { continue };
+            let fact = format!("{title}: most references have no spaces between their words");
+            let fault = format!(
+                "{fact}, so the default tokenizer takes whole phrases for words; write \
+                 `bleu: {{tokenize: {name}}}`"
+            );
+            notices.push(match found.scorer.role {
+                _ if !defaults.suits_bleu_tokenizer => Notice::warning(fault),
+                ScorerRole::Metric => Notice::note(format!("{fact}, so it has `tokenize: {name}`")),
+                ScorerRole::Reward => return Err(EngineError::input(fault)),
+            });
         }
-        notices
+        Ok(notices)
     }
 }
 
 impl Found<'_> {
+    fn suited_tokenizer(&self) -> Option<&'static str> {
+        let name = if self.chinese > self.unspaced { "zh" } else { "char" };
+        (2 * (self.chinese + self.unspaced) > self.rows).then_some(name)
+    }
+
     fn add(&mut self, columns: &Map<String, Value>, expected: &Value) -> Result<(), String> {
         let Some(references) = References::of(self.score, columns, expected)? else {
             return Ok(());
@@ -135,6 +154,9 @@ impl Found<'_> {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::Recipe;
+    use fleetune_shared::recipe::defaults::Edition;
+    use fleetune_shared::recipe::settings::scorer::HasScorers;
     use fleetune_shared::recipe::validate::scorers::ScorerList;
     use serde_json::json;
 
@@ -145,17 +167,29 @@ mod tests {
         let list = ScorerList::read(vec![entry.clone()]).unwrap();
         let mut survey = ReferenceSurvey::new(list.scorers(), Markup::default());
         let added = expected.iter().try_for_each(|it| survey.add(&Map::new(), &json!(it), &"here"));
-        match added.and_then(|()| survey.require_references()) {
-            Ok(()) => survey.notices().iter().map(Notice::to_string).collect(),
+        let checked = added.and_then(|()| survey.require_references());
+        match checked.and_then(|()| survey.notices(EvalDefaults::of(Edition::NEWEST))) {
+            Ok(notices) => notices.iter().map(Notice::to_string).collect(),
             Err(error) => error.to_string(),
         }
     }
 
     #[test]
+    fn a_reward_that_finds_no_words_is_refused_unless_its_work_is_stored() {
+        let keys = "model_name_or_path: m\ndataset_name: d\ntask: grpo\nrewards: [bleu]";
+        let recipe = Recipe::read(keys).unwrap();
+        let mut survey = ReferenceSurvey::new(recipe.reward_scorers(), Markup::default());
+        survey.add(&Map::new(), &json!("今天天气很好"), &"here").unwrap();
+        let refusal = survey.notices(EvalDefaults::of(Edition::NEWEST)).unwrap_err().to_string();
+        assert!(refusal.contains("write `bleu: {tokenize: zh}`"), "{refusal}");
+        assert_eq!(survey.notices(EvalDefaults::of(Edition::FIRST)).unwrap().len(), 1);
+    }
+
+    #[test]
     fn missing_and_unsuited_references_are_reported() {
         for (entry, expected, part) in [
-            (json!("bleu"), ["今天天气很好", "我们去公园", "Fine."], "{tokenize: zh}"),
-            (json!("bleu"), ["これはペンです", "ありがとう", "はい"], "{tokenize: char}"),
+            (json!("bleu"), ["今天天气很好", "我们去公园", "Fine."], "has `tokenize: zh`"),
+            (json!("bleu"), ["これはペンです", "ありがとう", "はい"], "has `tokenize: char`"),
             (json!("chrf"), ["a", " ", "b"], "no score from scorer `chrf`: 1 of 3"),
             (json!("rouge_l"), ["", " ", ""], "`rougeL` has no reference, since no row has an"),
             (json!({"bleu": "gold"}), ["a", "b", "c"], "no row has a value in `gold`"),

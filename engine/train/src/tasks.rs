@@ -24,6 +24,7 @@ pub mod job_files;
 #[cfg(test)]
 mod label_tests;
 mod measure;
+pub mod of_base;
 pub mod options;
 pub mod read;
 #[cfg(test)]

@@ -14,8 +14,9 @@ use std::path::Path;
 
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::sets::overlap::{Overlap, RowIds};
-use fleetune_shared::Notice;
+use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::{Notice, Recipe, TrainOrder};
 
 use crate::{EngineError, Result};
 
@@ -51,6 +52,12 @@ fn salted(salt: &[u8; 32], prompt: PromptId) -> ShortHash {
 }
 
 impl TrainedPrompts {
+    /// Reads those of the weights that a run starts from, as [`Self::read_for`] does.
+    pub(crate) fn before(order: &TrainOrder, recipe: &Recipe) -> Result<(Self, Option<Notice>)> {
+        let weights = order.init_adapter.as_deref().into_iter().chain([order.model.as_path()]);
+        Self::read_for(weights, EvalDefaults::of(recipe.keys().edition()))
+    }
+
     /// Hashes the prompts of one training.
     pub(crate) fn of(prompts: impl Iterator<Item = PromptId>) -> Self {
         let mut prompts = Vec::from_iter(prompts);
@@ -81,16 +88,19 @@ impl TrainedPrompts {
         Ok(all)
     }
 
-    /// Reads those of an adapter and its base for work that can do without them. Returns a warning in
-    /// place of an error.
-    pub(crate) fn read_or_warn(adapter: Option<&Path>, base: &Path) -> (Self, Option<Notice>) {
-        match Self::read(adapter.into_iter().chain([base])) {
-            Ok(found) => (found, None),
-            Err(error) => {
+    /// Does the same for work with these `defaults`. Work that leaves no rows out can do without them, and
+    /// gets a warning in place of an error.
+    pub(crate) fn read_for<'a>(
+        weights: impl IntoIterator<Item = &'a Path>,
+        defaults: EvalDefaults,
+    ) -> Result<(Self, Option<Notice>)> {
+        match Self::read(weights) {
+            Err(error) if !defaults.leaves_out_trained_rows => {
                 let text =
                     format!("test rows are not compared with earlier training rows: {error}");
-                (Self { stages: Vec::new(), is_partial: true }, Some(Notice::warning(text)))
+                Ok((Self { stages: Vec::new(), is_partial: true }, Some(Notice::warning(text))))
             }
+            found => Ok((found?, None)),
         }
     }
 
@@ -106,12 +116,14 @@ impl TrainedPrompts {
         self.stages.iter().any(|stage| stage.salt == [0; 32])
     }
 
+    /// Returns whether a prompt or an image is among them.
+    pub(crate) fn has(&self, prompt: PromptId) -> bool {
+        self.stages.iter().any(|it| it.hashes.binary_search(&salted(&it.salt, prompt)).is_ok())
+    }
+
     /// Counts the `rows` whose prompt or image is among them.
     pub(crate) fn overlap(&self, rows: &RowIds) -> Overlap {
-        let is_trained = |prompt: PromptId| {
-            self.stages.iter().any(|it| it.hashes.binary_search(&salted(&it.salt, prompt)).is_ok())
-        };
-        Overlap { is_partial: self.is_partial, ..Overlap::by(rows, is_trained) }
+        Overlap { is_partial: self.is_partial, ..Overlap::by(rows, |id| self.has(id)) }
     }
 
     /// Writes the file into `folder`, unless there is no prompt.
@@ -191,6 +203,8 @@ impl TrainedPrompts {
 mod tests {
     use std::ops::Range;
 
+    use fleetune_shared::recipe::defaults::Edition;
+
     use super::*;
 
     fn of(prompts: Range<u64>) -> TrainedPrompts {
@@ -224,8 +238,8 @@ mod tests {
         let mut second = of(5..20);
         second.append(TrainedPrompts::read([base.path()]).unwrap());
         second.write(adapter.path()).unwrap();
-        let (all, warning) = TrainedPrompts::read_or_warn(Some(adapter.path()), base.path());
-        assert_eq!((&all, warning), (&second, None));
+        let all = TrainedPrompts::read([adapter.path(), base.path()]).unwrap();
+        assert_eq!(all, second);
         let rows = rows_of(&[0, 0, 7, 19, 20, 21]);
         assert_eq!(
             all.overlap(&rows),
@@ -252,8 +266,8 @@ mod tests {
     #[test]
     fn a_missing_file_is_silent_and_a_damaged_one_is_not() {
         let folder = tempfile::tempdir().unwrap();
-        let read = || TrainedPrompts::read_or_warn(None, folder.path());
-        assert_eq!(read(), (TrainedPrompts::default(), None));
+        let read = |edition| TrainedPrompts::read_for([folder.path()], EvalDefaults::of(edition));
+        assert_eq!(read(Edition::NEWEST).unwrap(), (TrainedPrompts::default(), None));
         let valid = of(0..4).to_bytes();
         for at in 0..valid.len() {
             assert_eq!(TrainedPrompts::from_bytes(&valid[..at]), None, "cut at {at}");
@@ -262,6 +276,7 @@ mod tests {
             assert_ne!(TrainedPrompts::from_bytes(&changed), Some(of(0..4)), "byte {at}");
         }
         fs::write(folder.path().join(TRAINED_PROMPTS_FILE), &valid[..20]).unwrap();
-        assert!(read().1.unwrap().to_string().contains("is damaged"));
+        assert!(read(Edition::NEWEST).unwrap_err().to_string().contains("is damaged"));
+        assert!(read(Edition::FIRST).unwrap().1.unwrap().to_string().contains("is damaged"));
     }
 }

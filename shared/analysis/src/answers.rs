@@ -114,6 +114,8 @@ struct Record {
     joined_scores: Vec<String>,
     #[serde(default)]
     spoiled: Vec<Spoiler>,
+    /// Only a row whose long expected answer has raised the token limit has it.
+    token_limit: Option<IgnoredAny>,
     /// Versions before 0.8.0 do not write it.
     corrected: Option<bool>,
     /// Only the line of a run with tools has this key, and the following ones.
@@ -277,7 +279,8 @@ impl Answers {
             probabilities.extend(record.probability.map(|it| (it, is_right)));
             let texts = if record.kind == Kind::Choice { &mut of_choices } else { &mut of_replies };
             let is_text = record.kind != Kind::Pattern && record.expected_tool_calls.is_none();
-            let is_long = record.spoiled.contains(&Spoiler::OverTokenLimit);
+            let is_long =
+                record.spoiled.contains(&Spoiler::OverTokenLimit) || record.token_limit.is_some();
             texts.expect(record.expected.as_deref().map(str::trim).filter(|_| is_text), is_long);
             if !is_right {
                 texts.add_wrong(record.answer.trim());

@@ -207,6 +207,46 @@ fn the_memory_of_a_job_does_not_grow_with_its_rows() {
 }
 
 #[test]
+fn a_folder_gives_its_test_split_and_a_long_answer_its_limit() {
+    let sandbox = &Sandbox::new(PROGRAM);
+    fs::create_dir(sandbox.folder().join("set")).unwrap();
+    for split in ["train", "validation", "test"] {
+        let row = json!({"question": split, "answer": "No, ".repeat(40)});
+        write(sandbox, &format!("set/{split}.jsonl"), row.to_string());
+    }
+    let line =
+        format!("eval {} --answers said.jsonl --overwrite", fixture("models/tiny-llama").display());
+    run(sandbox, &format!("{line} --data set"));
+    let answer = first_answer(sandbox);
+    assert!(answer["question"] == "test" && answer["token_limit"].as_u64() > Some(64), "{answer}");
+    run(sandbox, &format!("{line} --data set#validation --max-new-tokens 2"));
+    let answer = first_answer(sandbox);
+    assert!(answer["question"] == "validation" && answer["token_limit"].is_null(), "{answer}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn trained_rows_are_left_out_for_a_job_its_version_and_its_base() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    let row = |text: &str| format!("{}\n", json!({"prompt": text, "completion": "sea"}));
+    write(sandbox, "rows.jsonl", row("calm"));
+    write(sandbox, "test.jsonl", row("calm") + &row("dry"));
+    write_recipe(sandbox, "one.yaml", json!({}));
+    run(sandbox, "submit one.yaml --wait");
+    run(sandbox, "model register 1 tone");
+    for model in ["job:1", "model:tone", "base:1"] {
+        for place in ["", " --fleet --wait"] {
+            let line = format!("eval {model} --data test.jsonl --max-new-tokens 2{place}");
+            let found = run(sandbox, &line)[0].take();
+            assert!(found["rows"] == 1 && found["trained_rows"] == 1, "{line}: {found}");
+        }
+    }
+    assert_eq!(run(sandbox, "eval job:1 --data test.jsonl --keep-trained-rows")[0]["rows"], 2);
+}
+
+#[test]
 fn a_folder_is_scored_as_in_its_training() {
     let sandbox = &Sandbox::new(PROGRAM);
     write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "sea"}"#);

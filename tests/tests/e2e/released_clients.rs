@@ -231,7 +231,8 @@ fn adapters_get_the_scores_of_their_release() {
             [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")]
         {
             let line = format!(
-                "eval {name} --base model --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base"
+                "eval {name} --base model --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base \
+                 --keep-trained-rows"
             );
             let found = &run(&sandbox, &line).0[0];
             let recorded = &read(&sandbox, &format!("{name}-on-{rows}.json"))[0][0];

@@ -63,14 +63,15 @@ fn with_local_adapter() -> Lab {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
-fn local_commands_quantise_the_base_only_if_it_does_not_fit() {
+fn local_commands_but_eval_quantise_the_base_only_if_it_does_not_fit() {
     let lab = with_local_adapter();
     for line in ["chat sft", "generate sft Calm", "eval sft --data rows.jsonl"] {
         let line = format!("{line} --device cuda --max-new-tokens 2");
-        assert!(!run(&lab, AMPLE, &line, true).contains("nf4"), "{line}");
+        let is_eval = line.starts_with("eval");
+        assert_eq!(run(&lab, AMPLE, &line, true).contains("nf4"), is_eval, "{line}");
         for (mib, reason) in [(BELOW_WEIGHTS, "can hold"), (JUST_ABOVE_WEIGHTS, "too little")] {
             let said = run(&lab, mib, &line, true);
-            assert!(said.contains(TAKEN) && said.contains(reason), "{line}: {said}");
+            assert!(said.contains(TAKEN) && (is_eval || said.contains(reason)), "{line}: {said}");
         }
         let said = run(&lab, BELOW_WEIGHTS, &format!("{line} --quantization as-stored"), false);
         assert!(said.contains("out of memory") && said.contains("--quantization"), "{said}");

@@ -1,6 +1,6 @@
 //! Storage of the base for `chat`, `generate`, `eval` and `serve` on this machine.
 //!
-//! The base stays as its files store it wherever that works. Otherwise it is quantised as in the
+//! Except in `eval`, the base stays as its files store it wherever that works. Otherwise it is quantised as in the
 //! result's training: at once if its weights alone exceed the memory, and else after a try has run out
 //! of memory. No estimate decides, because it would change the numbers of runs that just fit. If that is
 //! not enough and the training had `layer_offloading`, blocks stream from host memory by the same rule.
@@ -139,9 +139,10 @@ impl BaseStorage {
         self.current
     }
 
-    /// Returns the name of a result that was trained on a quantised base, and runs on the stored one.
-    pub(super) fn unlike_training(&self) -> Option<&str> {
-        self.fallback.as_ref().map(|(_, name)| name.as_str())
+    /// Returns it for an evaluation, which takes the storage of the training unless a flag names another.
+    pub(super) fn like_training(mut self) -> Self {
+        self.fall_back("scores depend on the storage");
+        self
     }
 
     /// Takes the storage of the training after a try has run out of memory. The caller must free all

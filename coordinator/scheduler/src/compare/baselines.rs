@@ -90,6 +90,7 @@ pub fn baseline_files(
                     let scores = other.scores().map(|(name, value)| (name.clone(), *value));
                     let mut baseline = base(other, model.clone(), scores.collect());
                     baseline.marks.extend(rules_mark(other, own));
+                    baseline.marks.extend(rows_mark(other, own));
                     found.push((baseline, other, None));
                 }
             }
@@ -141,6 +142,12 @@ fn rules_mark(base: &EvaluationJob, result: &EvaluationJob) -> Option<String> {
         rules_beside(&base.evaluation.conditions(score), &result.evaluation.conditions(score))
     };
     base.scores().find_map(differs).map(Into::into)
+}
+
+/// Returns the mark of a base whose job has not left out the trained rows of a `result`.
+fn rows_mark(base: &EvaluationJob, result: &EvaluationJob) -> Option<String> {
+    (base.evaluation.left_out_rows() != result.evaluation.left_out_rows())
+        .then(|| "not without the same trained rows".into())
 }
 
 /// Returns what identifies the way in which a job has asked its base.

@@ -337,10 +337,14 @@ fn a_waiting_evaluation_begins_with_its_fields_and_its_edition() {
 }
 
 #[test]
-fn a_new_stage_reuses_an_evaluation_unless_that_lacks_the_wanted_base() {
-    for (lacks_base, no_base, is_reused) in
-        [(false, false, true), (false, true, true), (true, true, true), (true, false, false)]
-    {
+fn a_new_stage_reuses_an_evaluation_unless_that_lacks_the_wanted_base_or_has_other_defaults() {
+    for (lacks_base, no_base, defaults_edition, is_reused) in [
+        (false, false, Edition::FIRST, true),
+        (false, true, Edition::FIRST, true),
+        (true, true, Edition::FIRST, true),
+        (true, false, Edition::FIRST, false),
+        (false, false, Edition::NEWEST, false),
+    ] {
         let mut files =
             vec![("data", "eval_scorers.json", 2), ("data", "eval_options_0.8.json", 9)];
         files.extend(lacks_base.then_some(NO_BASE));
@@ -354,8 +358,7 @@ fn a_new_stage_reuses_an_evaluation_unless_that_lacks_the_wanted_base() {
 
         let eval = *submitted(&stored).evaluation().unwrap();
         let mut new = evaluation(&[("data", "eval_options.json", 9)]);
-        new["work"] =
-            json!(Work::Eval(EvalSpec { no_base, defaults_edition: Edition::NEWEST, ..eval }));
+        new["work"] = json!(Work::Eval(EvalSpec { no_base, defaults_edition, ..eval }));
         let start = start_of(&mut fleet, &new);
         assert_eq!(matches!(start, StageStart::Reuse { .. }), is_reused, "{lacks_base} {no_base}");
     }

@@ -17,7 +17,7 @@ use crate::sources::{recoded, temporary_slices};
 use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, Result};
 
-/// The two datasets of a run. The notes of the second count rows that occur in both.
+/// The two datasets of a run. The notes of the second count the rows that a split has left in both.
 #[derive(Clone, Debug)]
 pub struct Datasets {
     pub train: Dataset,
@@ -137,8 +137,8 @@ impl Datasets {
         };
         if let Some(held_out) = &mut held_out {
             held_out.notes.extend(held.notes());
-            let note = if in_blocks && !held.sequences.is_empty() {
-                // Both sides have blocks of the same documents.
+            let note = if in_blocks || held.sequences.is_empty() {
+                // Both sides have blocks of the same documents, or a run sifts `eval_dataset` itself.
                 None
             } else if held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
                 overlap::image_note(&train, held_out, reading)

@@ -2,7 +2,10 @@
 
 use std::collections::HashSet;
 
+use fleetune_spec::Notice;
+
 use super::dataset::{Dataset, first_rows};
+use crate::Result;
 use crate::encoding::prompt_id::PromptId;
 use crate::reading::Reading;
 
@@ -36,6 +39,30 @@ impl RowIds {
     pub fn all(&self) -> impl Iterator<Item = PromptId> {
         self.prompts.iter().copied().chain(self.images.iter().map(|it| it.1))
     }
+
+    /// Returns their prompts and images that are among `trained`, which is not kept in memory.
+    pub fn among(&self, trained: impl IntoIterator<Item = PromptId>) -> HashSet<PromptId> {
+        let own: HashSet<PromptId> = self.all().collect();
+        trained.into_iter().filter(|id| own.contains(id)).collect()
+    }
+
+    /// Returns whether each row has a prompt or an image for which `is_trained` holds.
+    pub fn are_trained(&self, is_trained: impl Fn(PromptId) -> bool) -> Vec<bool> {
+        let mut rows = Vec::from_iter(self.prompts.iter().map(|it| is_trained(*it)));
+        for (row, image) in &self.images {
+            rows[*row] |= is_trained(*image);
+        }
+        rows
+    }
+}
+
+/// Returns the `rows`, which are not packed, that are not marked in the result of [`RowIds::are_trained`].
+///
+/// # Errors
+/// If rows cannot be read back.
+pub fn new_rows(rows: &Dataset, are_trained: &[bool]) -> Result<Dataset> {
+    let new = (0..).zip(are_trained).filter(|(_, is_trained)| !**is_trained);
+    rows.select(&new.map(|(row, _)| row).collect::<Vec<u32>>())
 }
 
 /// Iterates over all prompts and images of a dataset. They can repeat.
@@ -60,11 +87,8 @@ pub struct Overlap {
 impl Overlap {
     /// Counts the `rows` that are among `trained`. Only the former are kept in memory.
     pub fn of(rows: &RowIds, trained: impl IntoIterator<Item = PromptId>) -> Self {
-        let mut unseen: HashSet<PromptId> = rows.all().collect();
-        for id in trained {
-            unseen.remove(&id);
-        }
-        Self::by(rows, |id| !unseen.contains(&id))
+        let seen = rows.among(trained);
+        Self::by(rows, |id| seen.contains(&id))
     }
 
     /// Counts the `rows` with a prompt or an image for which `is_trained` holds.
@@ -76,9 +100,33 @@ impl Overlap {
         Self { found, by_image, rows: prompts.len(), is_partial: false }
     }
 
+    /// Returns whether some rows were found, and others remain to be measured without them.
+    #[must_use]
+    pub fn leaves_new_rows(self) -> bool {
+        (1..self.rows).contains(&(self.found + self.by_image))
+    }
+
+    /// Describes it for rows of a `kind`; `None` if no row was found. It is a warning unless they `are_left_out`.
+    #[must_use]
+    pub fn notice(self, kind: &str, are_left_out: bool) -> Option<Notice> {
+        let count = self.count(kind)?;
+        Some(if are_left_out {
+            Notice::note(format!("{count}, and are left out of the scores"))
+        } else {
+            Notice::warning(format!("{count}, so the scores are better than those of new rows"))
+        })
+    }
+
     /// Describes it for rows of a `kind` that give a `measure`; `None` if no row was found.
     #[must_use]
     pub fn text(self, kind: &str, measure: &str) -> Option<String> {
+        let count = self.count(kind)?;
+        Some(format!(
+            "{count}, so {measure} may be too good; remove these rows from one of the two sets"
+        ))
+    }
+
+    fn count(self, kind: &str) -> Option<String> {
         let Self { found, by_image, rows, is_partial } = self;
         let bound = if is_partial { "at least " } else { "" };
         let by = match (found, by_image) {
@@ -88,8 +136,7 @@ impl Overlap {
             _ => format!("{found} by their prompts and {by_image} by an image"),
         };
         Some(format!(
-            "{bound}{} of {rows} {kind} also occur in the training rows, {by}, so {measure} may \
-             be too good; remove these rows from one of the two sets",
+            "{bound}{} of {rows} {kind} also occur in the training rows, {by}",
             found + by_image
         ))
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::recipe::asking::prompting_of_recipe;
+use fleetune_spec::recipe::defaults::EvalDefaults;
 use fleetune_spec::recipe::split::split_seed;
 use fleetune_spec::vision::Size;
 use fleetune_spec::{ModelSpec, TrainOrder};
@@ -13,7 +14,7 @@ use fleetune_spec::{ModelSpec, TrainOrder};
 use super::dataset::Dataset;
 use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
-use super::overlap;
+use super::overlap::{Overlap, RowIds, trained_ids};
 use super::prompts::Prompts;
 use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenRow};
@@ -247,7 +248,13 @@ fn check_sets(
             hold_out(train, &mut trained, &settings, Split::ByTasks, split_seed(&order.recipe))?;
         let notes = &mut check.preview.notes;
         notes.extend(held.notes());
-        notes.extend(held_out.as_ref().and_then(|rows| overlap::note(train, rows, reading)));
+        if let Some(rows) = &held_out {
+            let overlap = Overlap::of(&RowIds::of(rows), trained_ids(train));
+            let leaves_out =
+                EvalDefaults::of(order.recipe.keys().edition()).leaves_out_trained_rows;
+            let notice = overlap.notice("validation rows", leaves_out && overlap.leaves_new_rows());
+            notes.extend(notice.map(|it| it.to_string()));
+        }
     }
     Ok((check, train.map(|train| Datasets { train, held_out })))
 }

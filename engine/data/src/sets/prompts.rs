@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::dataset::Dataset;
 use super::datasets::Datasets;
+use super::overlap::new_rows;
 use super::split::Split;
 use crate::chat::tokenizer::Tokenizer;
 use crate::encoding::collect::DataStats;
@@ -47,6 +48,15 @@ impl Prompts {
     /// Wraps rows that were read as [`Reading::Prompts`].
     pub(crate) fn of(mut rows: Dataset) -> Self {
         Self { stats: rows.stats, notes: std::mem::take(&mut rows.notes), rows }
+    }
+
+    /// Returns those that are not marked as trained, as [`new_rows`] does.
+    ///
+    /// # Errors
+    /// If they cannot be read back.
+    pub fn without(&self, are_trained: &[bool]) -> Result<Self> {
+        let new = Self::of(new_rows(&self.rows, are_trained)?);
+        Ok(Self { notes: self.notes.clone(), ..new })
     }
 
     /// Returns how the prompts ask the model: `None` for token ids and rendered prompts.

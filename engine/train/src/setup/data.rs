@@ -1,19 +1,23 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
+use std::collections::HashSet;
+
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::sets::images::prompts_have_images;
-use fleetune_data::sets::overlap::trained_ids;
+use fleetune_data::sets::overlap::{Overlap, RowIds, new_rows, trained_ids};
 use fleetune_data::sets::split::Split;
 use fleetune_data::sets::style::{style_of_prompts, style_of_rows};
 use fleetune_data::stored::ResultOrder;
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
 };
+use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::{HeldOut, Objective, Online, Prompting};
-use fleetune_shared::{BlobHash, Notice, Recipe, TrainerEvent};
+use fleetune_shared::{BlobHash, Notice, Recipe, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::state::State;
 use crate::reward_model::refuse_for_images;
+use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Observer, Result, stored};
 
 /// Training and held-out data.
@@ -61,11 +65,9 @@ impl TrainingData {
                 }
                 return Ok(Self::Prompts(Box::new(PromptData { online, train, held_out })));
             }
-            let Datasets { mut train, mut held_out } = source.rows(rules, inspection)?;
+            let Datasets { mut train, held_out } = source.rows(rules, inspection)?;
             if matches!(recipe.objective, Objective::Kto(_)) {
-                let rows = recipe.batching.micro_batch;
-                train = train.mismatched(rows, &recipe.data);
-                held_out = held_out.map(|held_out| held_out.mismatched(rows, &recipe.data));
+                train = train.mismatched(recipe.batching.micro_batch, &recipe.data);
             }
             Ok(Self::Rows(Box::new(Datasets { train, held_out })))
         };
@@ -84,6 +86,50 @@ impl TrainingData {
         let former = RowRules::of_releases();
         let message = "rows are rendered as by the earlier version that began this run";
         stored::data((current, &former, message), load, Self::hash, earlier, observer)
+    }
+
+    /// Makes the validation set of the held-out rows, and returns a notice about those that are trained on.
+    pub(super) fn finish_validation(
+        &mut self,
+        order: &TrainOrder,
+        recipe: &Recipe,
+    ) -> Result<Option<Notice>> {
+        let notice = self.leave_out_trained(order, recipe)?;
+        if let (Self::Rows(rows), Objective::Kto(_)) = (self, &recipe.objective) {
+            let mismatched = |it: Dataset| it.mismatched(recipe.batching.micro_batch, &recipe.data);
+            rows.held_out = rows.held_out.take().map(mismatched);
+        }
+        Ok(notice)
+    }
+
+    /// Removes the held-out rows that this run or an earlier stage trains on, unless no other row remains.
+    fn leave_out_trained(&mut self, order: &TrainOrder, recipe: &Recipe) -> Result<Option<Notice>> {
+        let Some(ids) = self.held_out_rows().map(RowIds::of) else { return Ok(None) };
+        let (earlier, _) = TrainedPrompts::before(order, recipe)?;
+        // A split keeps prompts apart where it can, and reports where it cannot.
+        let is_split = !matches!(recipe.data.held_out, HeldOut::Sets(_));
+        let own = if is_split { HashSet::new() } else { ids.among(self.trained_ids()) };
+        let is_trained = |id: PromptId| own.contains(&id) || earlier.has(id);
+        let overlap = Overlap::by(&ids, is_trained);
+        let are_left_out = overlap.leaves_new_rows()
+            && EvalDefaults::of(recipe.keys().edition()).leaves_out_trained_rows;
+        if are_left_out {
+            let are_trained = &ids.are_trained(is_trained);
+            match self {
+                Self::Rows(rows) => {
+                    let new = rows.held_out.as_ref().map(|it| new_rows(it, are_trained));
+                    rows.held_out = new.transpose()?;
+                }
+                Self::Prompts(prompts) => {
+                    let new = prompts.held_out.as_ref().map(|it| it.without(are_trained));
+                    prompts.held_out = new.transpose()?;
+                }
+                Self::Commands => {}
+            }
+        }
+        let stage = if own.is_empty() { "in an earlier stage: " } else { "" };
+        let notice = overlap.notice("validation rows", are_left_out);
+        Ok(notice.map(|it| it.reworded(|text| format!("{stage}{text}"))))
     }
 
     /// Lets both rows of each pair compute their prompt.

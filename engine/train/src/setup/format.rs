@@ -6,6 +6,7 @@ use fleetune_data::chat::model_format::learnable::LearnableTokens;
 use fleetune_data::{ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
 use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
@@ -107,7 +108,10 @@ pub(crate) fn with_data(
         Inheritance::Nothing,
     ]);
     let ways = (Inheritance::Current, &former[..], message);
-    let (format, data) = stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
+    let (format, mut data) = stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
+    if let Some(notice) = data.finish_validation(order, recipe)? {
+        observer.notice(notice);
+    }
     let is_whole = inspection.is_none_or(|it| !it.is_partial());
     for notice in check_references(recipe, format.as_ref(), &data, is_whole)? {
         observer.notice(notice);
@@ -158,7 +162,7 @@ fn check_references(
     if let Some(held_out) = &prompts.held_out {
         survey.add_prompts(held_out, "validation row")?;
     }
-    Ok(survey.notices())
+    survey.notices(EvalDefaults::of(recipe.keys().edition()))
 }
 
 fn with_other_text_prompts(format: ModelFormat) -> ModelFormat {

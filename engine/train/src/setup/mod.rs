@@ -10,11 +10,13 @@ pub(crate) mod method;
 mod products;
 mod rollout_plan;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::ops::int8::Products;
-use fleetune_data::sets::overlap::{Overlap, RowIds};
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::sets::overlap::RowIds;
 use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
 use fleetune_estimate::HostMemory;
@@ -147,8 +149,10 @@ impl Setup {
         let products = products::of_run(plan.int8, &spec, inputs, observer);
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
-        let trained_prompts = trained_prompts(order, &data, observer);
-        let validation_rows = data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows));
+        let trained_prompts = trained_prompts(order, &recipe, &data, observer)?;
+        let of_tasks = tasks.as_ref().and_then(|it| it.trained_rows.as_ref());
+        let validation_rows =
+            data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows, of_tasks));
         let precision_row = precision::row((&recipe, products), &spec, format.as_ref())?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
         let format_of_samples = format.clone().filter(|_| has_sample_answers(&recipe));
@@ -326,24 +330,18 @@ pub(crate) fn fitted_recipe(
     Ok(recipe)
 }
 
-/// Hashes the prompts of a run, and adds those of the weights that it starts from. Warns of held-out
-/// rows that those weights know.
+/// Hashes the prompts of a run, and adds those of the weights that it starts from.
 fn trained_prompts(
     order: &TrainOrder,
+    recipe: &Recipe,
     data: &TrainingData,
     observer: &mut dyn Observer,
-) -> TrainedPrompts {
-    let (earlier, warning) =
-        TrainedPrompts::read_or_warn(order.init_adapter.as_deref(), &order.model);
+) -> Result<TrainedPrompts> {
+    let (earlier, warning) = TrainedPrompts::before(order, recipe)?;
     warning.into_iter().for_each(|warning| observer.notice(warning));
-    let held_out = data.held_out_rows().map(RowIds::of).unwrap_or_default();
-    let overlap = earlier.overlap(&held_out);
-    if let Some(text) = overlap.text("validation rows", "their scores") {
-        observer.notice(Notice::warning(format!("in an earlier stage: {text}")));
-    }
     let mut all = TrainedPrompts::of(data.trained_ids());
     all.append(earlier);
-    all
+    Ok(all)
 }
 
 /// Finds the tokens that end the answers in `data`.
@@ -393,21 +391,22 @@ pub(crate) fn tasks(
     };
     let resolve = || ModelFormat::resolve(&order.model, None, None);
     let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
+    let (earlier, _) = TrainedPrompts::before(order, recipe)?;
+    let trained = |ids: &RowIds| -> HashSet<PromptId> {
+        // Held-out rows have been compared already.
+        if settings.file().is_none() {
+            return HashSet::new();
+        }
+        ids.among(data.trained_ids().chain(ids.all().filter(|id| earlier.has(*id))))
+    };
     let (tasks, notes) = TrainingTasks::load(
-        (path, limit),
+        (path, limit, &trained),
         (recipe, settings.max_new_tokens),
         (format, tools),
         spec,
         &encoder_folders(order),
     )?;
     notes.iter().for_each(|line| observer.notice(Notice::from_line(line)));
-    // Held-out rows have a note of their own.
-    if settings.file().is_some() {
-        let overlap = Overlap::of(&tasks.row_ids, data.trained_ids());
-        if let Some(text) = overlap.text("rows of `eval_tasks`", "their scores") {
-            observer.notice(Notice::warning(text));
-        }
-    }
     Ok(Some(tasks))
 }
 

@@ -7,6 +7,7 @@ use fleetune_data::{Markup, Question};
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::recipe::settings::text_score::TextMeasure;
+use fleetune_shared::score_rules::Correction;
 use serde_json::{Value, json};
 
 use super::encode::at;
@@ -36,6 +37,14 @@ impl Baselines {
             })?;
         }
         Ok(Self { references, commonest: commonest.into_text() })
+    }
+
+    /// Returns the correction that its scorers have, if any.
+    pub(super) fn correction(&self) -> Option<Correction> {
+        self.references
+            .iter()
+            .any(|it| it.has_suited_tokenizer)
+            .then_some(Correction::SuitedTokenizer)
     }
 
     /// Adds `baselines` to the saved completion of `item`, if a scorer has a reference for it.

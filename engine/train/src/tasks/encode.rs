@@ -27,6 +27,8 @@ pub(super) struct Encoded {
     pub(super) is_beyond_context: bool,
     /// Tokens that its expected answer needs with its end, if it exceeds the limit even without that.
     pub(super) tokens_needed: Option<usize>,
+    /// Limit of its answer, if long expected answers have raised the usual one.
+    pub(super) raised_limit: Option<usize>,
     /// Whether it is a training row whose expected answer exceeds the limit, and is free text such as an essay or
     /// has scorers. If no answer fits, such rows get no `exact_match`, which would be 0 for every model.
     pub(super) may_stay_unjudged: bool,
@@ -75,8 +77,11 @@ impl Encoded {
         // An answer that lacks only its end is right.
         task.tokens_needed =
             Some(expected_tokens).filter(|it| it.saturating_sub(1) > max_new_tokens);
-        task.may_stay_unjudged = task.is_long_training_row()
-            && (task.item.is_scored || task.item.expects_free_text(codec.markup()));
+        task.raised_limit = task.limit_for_expected(max_new_tokens, context);
+        task.may_stay_unjudged = task.item.is_training_row
+            && task.tokens_needed.is_some()
+            && (task.item.expects_free_text(codec.markup())
+                || task.item.is_scored && task.is_cut_off());
         let is_long = task.item.is_training_row && expected_tokens > max_new_tokens;
         let corrections = [
             (Correction::LongAnswers, is_long && task.item.is_judged()),
@@ -95,6 +100,7 @@ impl Encoded {
             prompt: None,
             is_beyond_context: false,
             tokens_needed: None,
+            raised_limit: None,
             may_stay_unjudged: false,
             corrections: BTreeSet::new(),
         }
@@ -118,6 +124,22 @@ impl Encoded {
         Ok(lengths.into_iter().min().unwrap_or(0))
     }
 
+    /// Returns the limit that its expected answer needs in place of the `usual` one, if the model's `context` holds
+    /// that answer. Twice its tokens leave room for another wording, and bound the time of a model that never ends.
+    fn limit_for_expected(&self, usual: usize, context: usize) -> Option<usize> {
+        let prompt = self.prompt.as_ref().filter(|_| self.item.limit_follows_answer)?;
+        let own = self.tokens_needed.unwrap_or(0);
+        // The rows of a prompt share one answer.
+        let shared = self.item.repeat.map_or(0, |it| it.answer_tokens_max);
+        let limit = shared.max(2 * own);
+        (limit > usual && prompt.len() + own <= context + 1).then_some(limit)
+    }
+
+    /// Returns whether the token limit cuts off its expected answer.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.tokens_needed.is_some() && self.raised_limit.is_none()
+    }
+
     /// Returns whether its right choice has other tokens than the prompt and the bare choice, which
     /// versions before 0.8.0 joined.
     fn has_rendered_choices(&self, codec: &TextCodec) -> Result<bool> {
@@ -136,7 +158,7 @@ impl Encoded {
 
     /// Returns whether the task is a training row whose expected answer exceeds the token limit.
     pub(super) fn is_long_training_row(&self) -> bool {
-        self.item.is_training_row && self.tokens_needed.is_some()
+        self.item.is_training_row && self.is_cut_off()
     }
 
     /// Takes a row that may stay unjudged out of `exact_match`. Its answer is then generated only for scorers.
@@ -144,7 +166,9 @@ impl Encoded {
         if self.may_stay_unjudged {
             self.corrections.remove(&Correction::LongAnswers);
             self.item.is_only_scored = self.item.is_scored;
-            self.prompt.take_if(|_| !self.item.is_scored);
+            if !self.item.is_scored {
+                (self.prompt, self.raised_limit) = (None, None);
+            }
         }
     }
 
@@ -184,7 +208,8 @@ impl Encoded {
 
     /// Returns the tokens of its longest sequence.
     pub(super) fn tokens(&self, max_new_tokens: usize) -> usize {
-        let answered = self.prompt.as_ref().map(|it| it.len().saturating_add(max_new_tokens));
+        let limit = self.raised_limit.unwrap_or(max_new_tokens);
+        let answered = self.prompt.as_ref().map(|it| it.len().saturating_add(limit));
         self.longest_row().max(answered.unwrap_or(0))
     }
 }

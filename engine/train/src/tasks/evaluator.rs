@@ -1,5 +1,6 @@
 //! Evaluation of stored weights: one loaded base, and any number of its adapters.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Seek, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use fleetune_model::generate::{
 };
 use fleetune_model::{Model, adapter};
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{
     BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, Notice, TrainerEvent,
     progress, runtime_bytes,
@@ -40,6 +42,7 @@ use crate::result_cache::ResultCache;
 use crate::step_source::Halt;
 use crate::streaming::{load_for_answers, slow_answers_note};
 use crate::text_tokens::loss_warning;
+use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Observer, Result};
 
 /// Tasks in memory for each sequence of the decoder. Its batch drains at the end of each chunk, so
@@ -47,6 +50,10 @@ use crate::{EngineError, Observer, Result};
 const CHUNK_TASKS_PER_SEQUENCE: usize = 16;
 /// Setting that limits the answers of `eval` and of its jobs.
 const LIMIT_KEY: &str = "`--max-new-tokens` (in a stage, `max_new_tokens`)";
+
+/// Note about weights whose trained prompts are not at hand.
+const WITHHELD: &str = "a registered model shows its training rows only to the readers of its job, so test \
+    rows are not compared with them; make sure that the model was not trained on these rows";
 
 /// An adapter, or the base alone, with the tasks as it is asked them.
 #[derive(Debug)]
@@ -92,7 +99,7 @@ impl Candidate {
         let adapters = std::slice::from_ref(&order.adapter);
         let mut candidate = Self::read_on(base, order, &options, adapters)?.remove(0);
         // Rows beyond the sample can have the column.
-        let is_whole = sample != Some(candidate.tasks.survey.rows);
+        let is_whole = sample != Some(candidate.tasks.rows_read());
         if is_whole {
             candidate.check_columns(&options)?;
         }
@@ -136,9 +143,45 @@ impl Candidate {
         // The adapter reports why it takes no images, if the rows have any.
         let base = Asking::of(first, first.vision().ok()).applied_to(base)?;
         let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
-            Self::read(adapter.clone(), own.unwrap_or_else(|| base.clone()), order, options)
+            let format = own.unwrap_or_else(|| base.clone());
+            Self::read(adapter.clone(), format, order, options, BTreeSet::new())
         };
-        adapters.iter().zip(formats).map(read).collect()
+        let mut all = adapters.iter().zip(formats).map(read).collect::<Result<Vec<_>>>()?;
+        Self::leave_out_trained(&mut all, order, options)?;
+        Ok(all)
+    }
+
+    /// Takes the rows that any candidate was trained on from all of them, so that their scores can be compared.
+    /// If no row is new, the user has asked for the scores of training rows, and gets them with a warning.
+    fn leave_out_trained(all: &mut [Self], order: &EvalOrder, options: &EvalOptions) -> Result<()> {
+        let (mut positions, mut found) = (options.rows_of_training.clone(), Vec::new());
+        for Self { adapter, tasks, .. } in &*all {
+            let weights = adapter.as_deref().into_iter().chain([order.model.as_path()]);
+            let (trained, warning) = TrainedPrompts::read_for(weights, options.defaults())?;
+            positions.extend(tasks.positions_of(|id| trained.has(id)));
+            let withheld = trained.are_withheld().then(|| Notice::note(WITHHELD));
+            found.push((trained.overlap(&tasks.row_ids), warning.or(withheld)));
+        }
+        let may_leave_out = options.leaves_out_trained_rows() && !positions.is_empty();
+        let are_left_out =
+            may_leave_out && all.iter().all(|it| it.tasks.has_rows_besides(&positions));
+        if may_leave_out && !are_left_out && found.iter().any(|it| it.0.leaves_new_rows()) {
+            return Err(EngineError::input(
+                "each row is a training row of one of these models, so no row tests them all; \
+                 evaluate them one by one, or on other rows",
+            ));
+        }
+        for (Self { format, tasks, .. }, (overlap, notice)) in all.iter_mut().zip(found) {
+            if are_left_out {
+                *tasks = TaskSet::read_without(&order.data, format, options, positions.clone())?;
+            } else if may_leave_out {
+                tasks.trained_rows = Some(TrainedRows::All);
+            }
+            tasks.add_notices(
+                overlap.notice("evaluated rows", are_left_out).into_iter().chain(notice),
+            );
+        }
+        Ok(())
     }
 
     fn read(
@@ -146,10 +189,10 @@ impl Candidate {
         format: ModelFormat,
         order: &EvalOrder,
         options: &EvalOptions,
+        left_out: BTreeSet<usize>,
     ) -> Result<Self> {
         let format = offering(options.format(format)?, options.toolbox.as_ref());
-        let mut tasks = TaskSet::read(&order.data, &format, options)?;
-        tasks.check_leakage(adapter.as_deref(), &order.model);
+        let tasks = TaskSet::read_without(&order.data, &format, options, left_out)?;
         Ok(Self { adapter, format, tasks })
     }
 
@@ -281,7 +324,7 @@ impl<'a> Evaluator<'a> {
         Ok(report)
     }
 
-    /// Measures the loaded model without an adapter, asked like the model that gave `result`. Returns
+    /// Measures the loaded model without an adapter, asked like the model that gave `result` and on its rows. Returns
     /// `None` if that has no metric, or with a warning if it refuses a row or the rows have changed.
     ///
     /// # Errors
@@ -298,13 +341,14 @@ impl<'a> Evaluator<'a> {
         }
         let format = ModelFormat::resolve(&self.order.model, None, None)?;
         let format = result.asking.applied_to(format)?;
-        let report = Candidate::read(None, format, self.order, self.options)
-            .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
-            .and_then(|base| self.prepare(base))
-            .and_then(|base| {
-                let recorder = self.run(&base, lines, observer, on_progress)?;
-                self.finish("answers of the base", &base, recorder, observer)
-            });
+        let report =
+            Candidate::read(None, format, self.order, self.options, result.left_out.clone())
+                .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
+                .and_then(|base| self.prepare(base))
+                .and_then(|base| {
+                    let recorder = self.run(&base, lines, observer, on_progress)?;
+                    self.finish("answers of the base", &base, recorder, observer)
+                });
         match report {
             Err(EngineError::Basic(BasicError::Input(why))) => {
                 observer.notice(Notice::warning(format!("the base is not measured: {why}")));
@@ -326,7 +370,9 @@ impl<'a> Evaluator<'a> {
         let (count, stops) = (recorder.cut_off, self.options.stops());
         if count > 0 {
             let (tokens, all) = (self.order.max_new_tokens, of.workload.answers);
-            let mut text = format!("{what} that were cut off at {tokens} tokens: {count} of {all}");
+            let more = if of.workload.has_raised_limits { " or more" } else { "" };
+            let mut text =
+                format!("{what} that were cut off at {tokens} tokens{more}: {count} of {all}");
             let first_lines_help = 2 * recorder.cut_off_without_first_line < count;
             if of.adapter.is_none() && stops.texts.is_empty() && first_lines_help {
                 text += "; `--stop '\\n'` scores their first line";
@@ -335,7 +381,8 @@ impl<'a> Evaluator<'a> {
             }
             observer.notice(Notice::note(text));
         }
-        let report = recorder.finish()?;
+        let (trained_rows, left_out) = (of.tasks.trained_rows.clone(), of.tasks.left_out().clone());
+        let report = Report { trained_rows, left_out, ..recorder.finish()? };
         stop_warnings(what, report.spoiled, stops).into_iter().for_each(|it| observer.notice(it));
         Ok(report)
     }

@@ -26,14 +26,17 @@ pub fn tasks_have_images(tasks: &TaskSet) -> bool {
     tasks.survey.has_images
 }
 
-/// Returns [`TaskSet::tokens_of_longest`] with the tokens of images and tools. Without the model's `vision`, each
+/// Returns [`TaskSet::tokens_of_longest`] with the tokens of images, tools and raised limits. Without the model's `vision`, each
 /// image counts with the most that any family makes of it.
 ///
 /// # Errors
 /// If the rows have changed, or the model refuses an image or a key of the recipe.
 pub fn task_tokens(tasks: &TaskSet, options: &EvalOptions, vision: Option<&Vision>) -> Result<u32> {
     let of_tools = options.tools().map_or(0, schema_tokens) as u32;
-    Ok(tokens_with_images(tasks, options, vision)?.saturating_add(of_tools))
+    // A raised limit is twice the tokens of an answer, which are taken for half its bytes.
+    let raised = if options.limit_follows_answers { tasks.survey.answer_tokens_max } else { 0 };
+    let more = of_tools.saturating_add(u32::try_from(raised).unwrap_or(u32::MAX));
+    Ok(tokens_with_images(tasks, options, vision)?.saturating_add(more))
 }
 
 fn schema_tokens(tools: &ToolSettings) -> usize {

@@ -1,13 +1,14 @@
 //! Tasks of a recipe's `eval_tasks`, measured on the weights that are being trained.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::Cursor;
 use std::path::Path;
 
 use fleetune_analysis::labels::{MACRO_F1, are_labels_beside_long};
 use fleetune_analysis::spoiled::{SpoiledRows, Spoiler};
+use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::rows::options::plain_text_in;
-use fleetune_data::sets::overlap::RowIds;
+use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_estimate::run_plan::RunPlan;
@@ -17,12 +18,12 @@ use fleetune_model::decode::driver::Allocation;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::sample_by::SampleBy;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::recipe::{Objective, eval_metric_name, is_task_metric, task_metrics};
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Notice, Recipe, TrainerEvent,
 };
@@ -139,21 +140,26 @@ fn require_labels(
     )))
 }
 
-/// Returns a warning if the tasks at `path` are the lines of a text that should be read in larger parts. `sample_by`
-/// does not apply to tasks, because released recipes keep their rows.
-fn lines_warning(path: &Path, tasks: &TaskSet, recipe: &Recipe) -> Result<Option<Notice>> {
-    let Some(text) = plain_text_in(path, file_options_of(tasks))? else { return Ok(None) };
-    let is_running = recipe
-        .keys()
-        .sample_by
-        .map_or_else(|| text.running.is_some(), |unit| unit != SampleBy::Line);
-    Ok(is_running.then(|| {
-        Notice::warning(format!(
-            "{}: each line of `eval_tasks` is a row without the text before it; name the file in \
-             `eval_dataset`, which `sample_by` reads in larger parts",
-            path.display()
-        ))
-    }))
+/// Returns the prompts and images among those of some tasks that a run or an earlier stage trains on.
+type FindTrained<'a> = &'a dyn Fn(&RowIds) -> HashSet<PromptId>;
+
+/// Reads the tasks at `path` without those that are `trained` on, unless no other row remains.
+fn new_tasks(
+    path: &Path,
+    format: &ModelFormat,
+    options: &EvalOptions,
+    trained: FindTrained<'_>,
+) -> Result<TaskSet> {
+    let mut set = TaskSet::read(path, format, options)?;
+    let trained = trained(&set.row_ids);
+    let is_trained = |id: PromptId| trained.contains(&id);
+    let overlap = Overlap::by(&set.row_ids, is_trained);
+    let are_left_out = options.leaves_out_trained_rows() && overlap.leaves_new_rows();
+    if are_left_out {
+        set = TaskSet::read_without(path, format, options, set.positions_of(is_trained))?;
+    }
+    set.add_notices(overlap.notice("rows of `eval_tasks`", are_left_out));
+    Ok(set)
 }
 
 /// Returns scores by their names in a training run.
@@ -178,8 +184,8 @@ pub(crate) struct TaskSizing<'a> {
 /// Tasks of a run. Unless they are sampled, they give the values of `fleetune eval`.
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
-    /// Prompts and images of the tasks.
-    pub(crate) row_ids: RowIds,
+    /// Rows of their file that are left out, because they are trained on.
+    pub(crate) trained_rows: Option<TrainedRows>,
     workload: Workload,
     scorers: Scorers,
     baselines: Baselines,
@@ -205,24 +211,28 @@ impl TrainingTasks {
     /// [`EngineError::input`] for a row that is invalid, measures nothing or does not fit
     /// `max_length`, or if no row gives `metric_for_best_model`.
     pub(crate) fn load(
-        (path, limit): (&Path, Option<usize>),
+        (path, limit, trained): (&Path, Option<usize>, FindTrained<'_>),
         (recipe, max_new_tokens): (&Recipe, usize),
         (format, tools): (ModelFormat, Option<&Toolbox>),
         spec: &ModelSpec,
         encoders: &EncoderFolders,
     ) -> Result<(Self, Vec<String>)> {
-        let options =
-            EvalOptions { toolbox: tools.cloned(), ..EvalOptions::of_training(recipe, limit) };
-        let set = TaskSet::read(path, &format, &options)?;
+        let options = EvalOptions {
+            toolbox: tools.cloned(),
+            ..EvalOptions::of_training(recipe, path, limit)?
+        };
+        let mut set = new_tasks(path, &format, &options, trained)?;
         set.check_graded().map_err(EngineError::input)?;
         let (codec, limits) = (TextCodec::of(format, spec)?, DecodeLimits::for_tasks(recipe));
+        set.drop_needless_blocks(&codec, spec)?;
         let encode = |item| Encoded::new(item, &codec, spec, max_new_tokens);
         let mut tasks = set.items()?.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
         let token_limit = TokenLimit { tokens: max_new_tokens, key: "`eval_max_new_tokens`" };
         let judged = Workload::of(&tasks, max_new_tokens);
         tasks.iter_mut().for_each(|task| judged.restrict(task));
         // Rows beyond the limit can give the metric.
-        if limit != Some(tasks.len()) {
+        let is_whole = set.reached_limit().is_none();
+        if is_whole {
             // A score that is 0 for all weights selects nothing.
             let can_be_right =
                 |task: &Encoded| task.prompt.is_some() && !task.is_long_training_row();
@@ -245,8 +255,8 @@ impl TrainingTasks {
             notes.retain(|it| Some(it) != unread.as_ref() && !set.survey.warnings.contains(it));
         }
         notes.extend(workload.notices(token_limit).iter().map(ToString::to_string));
-        notes.extend(lines_warning(path, &set, recipe)?.map(|it| it.to_string()));
-        let is_whole = limit != Some(tasks.len());
+        let text = plain_text_in(path, file_options_of(&set))?;
+        notes.extend(text.and_then(|it| it.warning("sample_by:")).map(|it| it.to_string()));
         let of_references =
             check_references(&set, recipe.eval_scorers(), codec.markup(), is_whole)?;
         notes.extend(of_references.iter().map(ToString::to_string));
@@ -261,7 +271,7 @@ impl TrainingTasks {
         Ok((
             Self {
                 tasks,
-                row_ids: set.row_ids,
+                trained_rows: set.trained_rows,
                 workload,
                 scorers,
                 baselines,
@@ -282,10 +292,12 @@ impl TrainingTasks {
     pub(crate) fn write_records(&self, folder: &Path) -> Result<()> {
         let mut spoiled = SpoiledRows::default();
         for task in self.tasks.iter().filter(|task| task.prompt.is_some()) {
-            spoiled.add(task.tokens_needed.map(|_| Spoiler::OverTokenLimit).as_slice());
+            spoiled.add(task.is_cut_off().then_some(Spoiler::OverTokenLimit).as_slice());
         }
         let marks = ScoreMarks { validation: spoiled.mark(), ..ScoreMarks::default() };
-        write_records(folder, &self.workload.corrections, &marks)
+        let corrections =
+            self.workload.corrections.iter().copied().chain(self.baselines.correction());
+        write_records(folder, &corrections.collect(), &marks)
     }
 
     /// Returns a warning if the scores up to a `checkpoint` were measured by other rules.
@@ -444,6 +456,8 @@ fn check_length(
 ) -> Result<()> {
     // The right answer of a training row fits `max_length` if the row does.
     let prompt = task.prompt.as_ref().filter(|_| !task.item.is_training_row);
+    // The decoder ends an answer at `max_length`, which must leave room for the expected one.
+    let max_new_tokens = task.raised_limit.and(task.tokens_needed).unwrap_or(max_new_tokens);
     let why = match (prompt.map(|prompt| prompt.len()), task.longest_row()) {
         (Some(prompt), _) if prompt + max_new_tokens > max_length => format!(
             "a question of {prompt} tokens and an answer of {max_new_tokens} exceed `max_length` {max_length}; \

@@ -21,6 +21,9 @@ use super::cells::{Row, as_text, as_texts, choice};
 use super::repeats::Repeat;
 use crate::image_references::{references_in, with_written_path};
 
+/// Most tokens that a template puts around a plain answer.
+const MARK_TOKENS_MAX: usize = 8;
+
 /// Texts whose likelihoods are measured.
 #[derive(Debug)]
 pub(super) enum Texts {
@@ -90,6 +93,8 @@ pub(super) struct Item {
     pub(super) place: String,
     /// Number of the measured rows before this one.
     pub(super) index: usize,
+    /// Number of all rows of the file before this one.
+    pub(super) position: usize,
     /// Hash of the columns as the file has them, which pairs the answers of two models.
     pub(super) hash: String,
     /// Identity of the prompt, which shows whether it was trained on.
@@ -105,6 +110,8 @@ pub(super) struct Item {
     pub(super) has_corrected_examples: bool,
     /// Tokens of a block, if it is plain text that is measured in blocks.
     pub(super) block_tokens: Option<usize>,
+    /// Whether a long expected answer raises its token limit.
+    pub(super) limit_follows_answer: bool,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
@@ -254,6 +261,29 @@ impl Item {
             Some(Expected::Set(set)) => vec![set.to_string()],
             Some(Expected::Pattern(_)) | None => Vec::new(),
         }
+    }
+
+    /// Returns the identities of its prompt and its images.
+    pub(super) fn ids(&self) -> Vec<PromptId> {
+        let images = self.images.iter().map(|it| PromptId::of_image(&it.0));
+        self.prompt_id.into_iter().chain(images).collect()
+    }
+
+    /// Returns a bound of the tokens of its expected answer, for which no tokenizer is needed; 0 without one.
+    pub(super) fn answer_tokens_max(&self) -> usize {
+        let bytes = match &self.expected {
+            None | Some(Expected::Pattern(_)) => return 0,
+            Some(Expected::Message(it)) => match it["content"].as_str() {
+                Some(text) if it["tool_calls"].is_null() && it["reasoning_content"].is_null() => {
+                    text.len()
+                }
+                // A template writes calls and reasoning with marks of its own.
+                _ => 2 * it.to_string().len(),
+            },
+            Some(Expected::AnyOf(texts)) => texts.iter().map(String::len).min().unwrap_or(0),
+            Some(Expected::Set(set)) => set.to_string().len(),
+        };
+        bytes + MARK_TOKENS_MAX
     }
 
     /// Returns the identity of its question, if other rows can share its answer. Choices make a task

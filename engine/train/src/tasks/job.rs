@@ -11,6 +11,7 @@ use fleetune_compute::ops::Backend;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::result_files::RESULTS_FILE;
 use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{Artifact, EvalOrder, Notice, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
 
@@ -74,7 +75,16 @@ pub fn evaluate_with_cache(
             evaluator.measure(candidate, create(&path)?, observer, &mut as_phase(PHASE))?;
         remove_unused(&path, true)?;
         let mut corrections = report.corrections.clone();
-        let mut marks = ScoreMarks { result: report.spoiled.mark(), ..ScoreMarks::default() };
+        // Tables mark the result, and not its base.
+        let own = report.trained_rows.as_ref().filter(|_| options.rows_of_training.is_empty());
+        let of_rows = own.and_then(TrainedRows::mark);
+        let result =
+            report.spoiled.mark().into_iter().chain(of_rows).reduce(|a, b| format!("{a}; {b}"));
+        let mut marks = ScoreMarks { result, ..ScoreMarks::default() };
+        if let Some(trained) = &report.trained_rows {
+            let path = folder.join(TrainedRows::FILE);
+            fs::write(&path, trained.record()).map_err(|error| EngineError::io(&path, error))?;
+        }
         if has_base {
             let path = folder.join(Artifact::BASE_ANSWERS);
             let base = evaluator.measure_base(

@@ -1,6 +1,7 @@
 //! Tests of the expected answers of an evaluation, and of the notices about their labels.
 
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::defaults::Edition;
 use serde_json::{Value, json};
 
 use super::item::{Expected, Item, Texts};
@@ -9,12 +10,18 @@ use super::read::TaskSet;
 
 /// Returns the tasks of `rows` for a result with the format `saved`, and the notes.
 fn read(saved: &Value, rows: &[Value]) -> (Vec<Item>, String) {
+    read_by(Edition::NEWEST, saved, rows).unwrap()
+}
+
+/// Does the same with the defaults of an `edition`, or returns the refusal.
+fn read_by(edition: Edition, saved: &Value, rows: &[Value]) -> Result<(Vec<Item>, String), String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("rows.jsonl");
     std::fs::write(&path, Vec::from_iter(rows.iter().map(Value::to_string)).join("\n")).unwrap();
     let trained: Prompting = serde_json::from_value(saved.clone()).unwrap();
-    let set = TaskSet::preview(&path, &trained, &EvalOptions::default()).unwrap();
-    (set.items().unwrap(), set.notes().join("\n"))
+    let options = EvalOptions { edition, ..EvalOptions::default() };
+    let set = TaskSet::preview(&path, &trained, &options).map_err(|it| it.to_string())?;
+    Ok((set.items().unwrap(), set.notes().join("\n")))
 }
 
 fn expects(item: &Item, text: &str) -> bool {
@@ -85,12 +92,35 @@ fn a_list_is_one_answer_if_training_taught_lists() {
 }
 
 #[test]
-fn a_row_without_the_column_of_the_label_gets_a_warning_beside_labelled_ones() {
+fn a_row_without_the_column_of_the_label_is_refused_beside_labelled_ones() {
     let saved = json!({"prompt_template": "{{ text }}", "completion_template": "{{ label }}"});
     let rows = [json!({"text": "x", "label": "ok"}), json!({"text": "y"})];
-    let notes = read(&saved, &rows).1;
-    assert!(notes.contains("distorts the loss: 1 of 2"), "{notes}");
+    let refusal = read_by(Edition::NEWEST, &saved, &rows).unwrap_err();
+    assert!(refusal.contains("distorts the loss: 1 of 2"), "{refusal}");
     assert!(!read(&saved, &rows[1..]).1.contains("distorts the loss"));
+}
+
+#[test]
+fn a_renamed_label_column_is_refused_unless_the_job_is_stored() {
+    let saved = json!({"prompt_template": "{{ text }}", "completion_template": "{{ label }}"});
+    let rows = [json!({"text": "x", "category": "ok"})];
+    let refusal = read_by(Edition::NEWEST, &saved, &rows).unwrap_err();
+    assert!(refusal.contains("the names that the training data had"), "{refusal}");
+    assert!(read_by(Edition::FIRST, &saved, &rows).unwrap().1.contains("are not formatted"));
+}
+
+#[test]
+fn a_job_is_sized_for_a_raised_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("rows.jsonl");
+    std::fs::write(&path, json!({"question": "q", "answer": "a".repeat(900)}).to_string()).unwrap();
+    let tokens = [false, true].map(|limit_follows_answers| {
+        let options = EvalOptions { limit_follows_answers, ..EvalOptions::default() };
+        let tasks = TaskSet::preview(&path, &Prompting::default(), &options).unwrap();
+        assert!(tasks.may_expect_more_than(64) && !tasks.may_expect_more_than(1000));
+        super::images::task_tokens(&tasks, &options, None).unwrap()
+    });
+    assert!(tokens[1] >= tokens[0] + 900, "{tokens:?}");
 }
 
 #[test]

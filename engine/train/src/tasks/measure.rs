@@ -80,6 +80,8 @@ struct Asked<'a> {
     item: &'a Item,
     question: &'a Question,
     prompt: &'a Tokens,
+    /// Limit of its answer in place of that of the settings.
+    raised_limit: Option<usize>,
 }
 
 /// Answer as the cache holds it: its tokens, whether it has ended by itself, and the bits of its
@@ -184,7 +186,8 @@ impl Measurement<'_> {
     ) -> Result<Vec<(usize, Generated)>, Halt> {
         let mut asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(task, encoded)| {
             let (item, prompt) = (&encoded.item, encoded.prompt.as_ref()?);
-            Some(Asked { task, item, question: item.question.as_ref()?, prompt })
+            let raised_limit = encoded.raised_limit;
+            Some(Asked { task, item, question: item.question.as_ref()?, prompt, raised_limit })
         }));
         let mut seen = HashSet::new();
         asked.retain(|Asked { item, .. }| {
@@ -225,6 +228,7 @@ impl Measurement<'_> {
         for one in asked {
             let request = one.prompt.clone().map(|ids| {
                 let mut request = self.weights.request(ids, self.settings, self.codec);
+                request.max_new_tokens = one.raised_limit.unwrap_or(request.max_new_tokens);
                 // Each task has random numbers of its own.
                 if self.tools.is_some() {
                     // An environment draws its task from the seed alone.
@@ -274,8 +278,8 @@ impl Measurement<'_> {
         let mut key = CacheKey::default();
         key.add((settings, self.stops, self.codec.stop_ids(), self.limits.context_tokens));
         key.add(self.has_probability);
-        for Asked { task, item, prompt, .. } in asked {
-            key.add((task, prompt, item.fewshot.is_some()));
+        for Asked { task, item, prompt, raised_limit, .. } in asked {
+            key.add((task, prompt, item.fewshot.is_some(), raised_limit));
             key.add_images(prompt.image_runs());
         }
         key

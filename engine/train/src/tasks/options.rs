@@ -1,10 +1,11 @@
 //! Options of an evaluation beyond its order. A job gets them as an input file.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::rows::options::FileOptions;
+use fleetune_data::rows::options::{FileOptions, plain_text_in};
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Recipe;
@@ -75,6 +76,15 @@ pub struct EvalOptions {
     /// Whether each answer is saved with its probability.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) probability: bool,
+    /// Whether a row whose expected answer exceeds the order's token limit gets a higher one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub limit_follows_answers: bool,
+    /// Whether rows that the weights were trained on are measured too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_trained_rows: bool,
+    /// Places of the rows that a training has learned whose base is measured. They are left out too.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) rows_of_training: BTreeSet<usize>,
     /// Tools in place of the recipe's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tools: Option<ToolSettings>,
@@ -231,10 +241,16 @@ impl EvalOptions {
         EvalDefaults::of(self.edition)
     }
 
-    /// Returns the options with which a training reads its tasks.
-    pub(super) fn of_training(recipe: &Recipe, limit: Option<usize>) -> Self {
+    /// Returns whether rows that the weights were trained on are left out, if others remain.
+    pub(super) fn leaves_out_trained_rows(&self) -> bool {
+        self.defaults().leaves_out_trained_rows && !self.keep_trained_rows
+    }
+
+    /// Returns the options with which a training reads its tasks at `path`.
+    pub(super) fn of_training(recipe: &Recipe, path: &Path, limit: Option<usize>) -> Result<Self> {
         let keys = recipe.keys();
-        Self {
+        let mut options = Self {
+            limit_follows_answers: recipe.limit_follows_answers(),
             encoding: keys.dataset_encoding.clone(),
             edition: keys.edition(),
             quoting: keys.dataset_quoting,
@@ -243,7 +259,15 @@ impl EvalOptions {
             scorers: ScorerList::of(recipe),
             tools: recipe.tools().cloned(),
             ..Self::default()
+        };
+        let has_file = recipe.evaluation.tasks.as_ref().is_some_and(|it| it.file().is_some());
+        if has_file && keys.edition().default_since(2, true, false) {
+            // A table stays one.
+            let is_text = plain_text_in(path, &file_options(&options))?.is_some();
+            options.sample_by = keys.sample_by.filter(|_| is_text);
+            options.block_tokens = recipe.data.packing.splits().then_some(recipe.data.max_length);
         }
+        Ok(options)
     }
 
     pub(crate) fn online(&self) -> Option<&Online> {
@@ -253,7 +277,7 @@ impl EvalOptions {
     /// Returns the limit of an answer that the recipe names.
     #[must_use]
     pub fn max_new_tokens(&self) -> Option<usize> {
-        let of_tasks = self.recipe.as_ref()?.evaluation.tasks.as_ref().map(|it| it.max_new_tokens);
+        let of_tasks = self.recipe.as_ref()?.named_answer_limit();
         self.online().map(|online| online.generation.max_completion_length).or(of_tasks)
     }
 

@@ -13,20 +13,21 @@ use fleetune_data::sets::overlap::RowIds;
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{ModelSpec, Notice};
 
 use super::cells::Row;
 use super::classes::{ClassList, LabelCounts};
 use super::encode::at;
 use super::fewshot::read_examples;
-use super::item::{Item, Scoring};
+use super::item::{Item, Scoring, Texts};
 use super::options::{EvalOptions, file_options};
 use super::repeats::Repeats;
 use super::survey::Survey;
 use crate::answering::tools::has_environment;
-use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Result};
 
 /// File with the rows of an evaluation.
@@ -38,6 +39,8 @@ pub(super) struct Source {
     pub(super) limit: usize,
     /// Sorted indices of the tasks among them that are measured; `None` for all.
     pub(super) drawn: Option<Vec<u32>>,
+    /// Places in the file of those tasks that are left out, because they were trained on.
+    pub(super) trained: BTreeSet<usize>,
     /// Tokens of the blocks in which plain text is measured.
     pub(super) block_tokens: Option<usize>,
 }
@@ -45,7 +48,14 @@ pub(super) struct Source {
 impl Source {
     /// Returns the first `limit` tasks of a file, each whole.
     pub(super) fn new(path: &Path, options: FileOptions, limit: usize) -> Self {
-        Self { path: path.into(), options, limit, drawn: None, block_tokens: None }
+        Self {
+            path: path.into(),
+            options,
+            limit,
+            drawn: None,
+            trained: BTreeSet::new(),
+            block_tokens: None,
+        }
     }
 
     /// Reads each row with `read` and passes it to `take`. Returns notes about the rows that are
@@ -58,8 +68,11 @@ impl Source {
         let (mut count, mut left_out, mut taken) = (0_usize, BTreeMap::new(), Ok(()));
         let mut files = self.options.reader()?;
         let (mut rows, mut empty_prompts) = (0, EmptyPrompts::default());
+        let mut next_position = 0;
         let end = files.for_each_row(&self.path, |row| {
             rows += 1;
+            let position = next_position;
+            next_position += 1;
             let item = read(&row.columns);
             let item = item.map_err(|why| BasicError::input(format!("{}: {why}", row.place)))?;
             if item.is_unasked {
@@ -67,10 +80,12 @@ impl Source {
             } else if let Some(why) = item.left_out() {
                 left_out.entry(why).or_insert((0, row.place)).0 += 1;
             } else if count < self.limit {
-                if self.drawn.as_ref().is_none_or(|it| it.binary_search(&(count as u32)).is_ok()) {
+                let is_drawn =
+                    self.drawn.as_ref().is_none_or(|it| it.binary_search(&(count as u32)).is_ok());
+                if is_drawn && !self.trained.contains(&position) {
                     let block_tokens = item.plain_text().and(self.block_tokens);
                     let (place, hash) = (row.place, hash_of(&row.columns));
-                    taken = take(Item { place, hash, block_tokens, ..item });
+                    taken = take(Item { place, position, hash, block_tokens, ..item });
                 }
                 count += 1;
             }
@@ -89,6 +104,18 @@ impl Source {
         }
         Ok(notes)
     }
+}
+
+/// Refuses a row that gets a `warning` for lacking a column of the training, if it would be scored as plain
+/// text although it has further columns. One of these is likely to be the missing one.
+fn refuse_stray_text(item: &Item, warning: &str) -> Result<(), String> {
+    if item.unread.is_empty() || !matches!(item.texts, Some(Texts::Bare(_))) {
+        return Ok(());
+    }
+    Err(format!(
+        "{}; to measure plain text, keep only the column `text`",
+        Notice::from_line(warning).as_warning().unwrap_or(warning)
+    ))
 }
 
 fn hash_of(columns: &Row) -> String {
@@ -110,6 +137,12 @@ pub struct TaskSet {
     pub(super) survey: Survey,
     /// Prompts and images of the rows that give a score.
     pub(super) row_ids: RowIds,
+    /// Places of those rows in the file.
+    positions: Vec<usize>,
+    /// Rows of the file that the weights were trained on, if it has any.
+    pub(super) trained_rows: Option<TrainedRows>,
+    pub(super) defaults: EvalDefaults,
+    limit_follows_answers: bool,
     pub(super) repeats: Repeats,
     /// Notes for the user about rows and columns that are not measured.
     notes: Vec<String>,
@@ -129,12 +162,22 @@ impl TaskSet {
     /// [`EngineError::input`] with the line of an invalid row.
     pub fn preview(path: &Path, trained: &Prompting, options: &EvalOptions) -> Result<Self> {
         let prompting = options.request().over(trained);
-        Self::read_by(path, RowReader::new(&prompting, true)?, &prompting, options)
+        Self::read_by(path, RowReader::new(&prompting, true)?, &prompting, options, BTreeSet::new())
     }
 
     /// Reads a file for a `format` that has the options already.
     pub(super) fn read(path: &Path, format: &ModelFormat, options: &EvalOptions) -> Result<Self> {
-        Self::read_by(path, RowReader::of(format)?, format.prompting(), options)
+        Self::read_without(path, format, options, BTreeSet::new())
+    }
+
+    /// Does the same, but leaves out the `trained` rows at these places. They count for `limit` and `sample`.
+    pub(super) fn read_without(
+        path: &Path,
+        format: &ModelFormat,
+        options: &EvalOptions,
+        trained: BTreeSet<usize>,
+    ) -> Result<Self> {
+        Self::read_by(path, RowReader::of(format)?, format.prompting(), options, trained)
     }
 
     fn read_by(
@@ -142,6 +185,7 @@ impl TaskSet {
         rows: RowReader,
         prompting: &Prompting,
         options: &EvalOptions,
+        trained: BTreeSet<usize>,
     ) -> Result<Self> {
         // They are training rows, so the class names of the measured file do not apply to them.
         let (fewshot, has_corrected_examples) =
@@ -163,27 +207,38 @@ impl TaskSet {
             source.for_each(|row| Item::read(&reader, row, scoring), count)?;
             source.drawn = Some(sample(all, wanted.get().min(all), None));
         }
-        let (mut row_ids, mut asked) = (RowIds::default(), Vec::new());
+        let trained_rows = (!trained.is_empty()).then(|| TrainedRows::at(trained.iter().copied()));
+        source.trained = trained;
+        let defaults = options.defaults();
+        let (mut row_ids, mut positions, mut asked) = (RowIds::default(), Vec::new(), Vec::new());
         let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(reader.layout()));
         survey.fewshot_bytes = fewshot.as_deref().map_or(0, Fewshot::text_bytes);
         let mut has_tool_turns = false;
-        let read = |row: &Row| {
-            warnings.extend(reader.warning(row));
-            Item::read(&reader, row, scoring)
+        let read = |row: &Row| -> Result<Item, String> {
+            let (item, warning) = (Item::read(&reader, row, scoring)?, reader.warning(row));
+            if let Some(warning) = warning.as_deref().filter(|_| defaults.refuses_stray_text) {
+                refuse_stray_text(&item, warning)?;
+            }
+            warnings.extend(warning);
+            Ok(item)
         };
         let mut notes = source.for_each(read, |item| {
             if let Some(prompt) = item.prompt_id
                 && (has_rewards || item.check_graded().is_ok())
             {
                 row_ids.push(prompt, item.images.iter().map(|it| PromptId::of_image(&it.0)));
+                positions.push(item.position);
             }
             // The other columns of a row give its environment another state.
             let shared = item.shared_prompt().filter(|_| !has_environment(options));
-            asked.extend(shared.map(|prompt| (prompt, survey.rows)));
+            asked.extend(shared.map(|prompt| (prompt, survey.rows, item.answer_tokens_max())));
             has_tool_turns |= options.tools().is_some() && item.has_tool_turns();
             survey.add(item);
             Ok(())
         })?;
+        if let Some(fault) = survey.unlabelled_fault().filter(|_| defaults.refuses_stray_text) {
+            return Err(EngineError::input(fault));
+        }
         warnings.extend(survey.warnings.iter().cloned());
         notes.extend(warnings);
         notes.extend(survey.shortened_note());
@@ -223,6 +278,10 @@ impl TaskSet {
             classes,
             survey,
             row_ids,
+            positions,
+            trained_rows,
+            defaults,
+            limit_follows_answers: options.limit_follows_answers,
             repeats,
             notes,
         };
@@ -259,21 +318,30 @@ impl TaskSet {
         Ok(())
     }
 
-    /// Adds a warning if an adapter or its base was trained on the prompts or images of some rows.
-    pub(super) fn check_leakage(&mut self, adapter: Option<&Path>, base: &Path) {
-        let (trained, warning) = TrainedPrompts::read_or_warn(adapter, base);
-        let found = trained.overlap(&self.row_ids).text("evaluated rows", "the scores");
-        self.notes.extend(warning.or(found.map(Notice::warning)).map(|it| it.to_string()));
-        if trained.are_withheld() {
-            let note = "a registered model keeps its training rows private, so test rows are not \
-                        compared with them; make sure that the model was not trained on these rows";
-            self.notes.push(Notice::note(note).to_string());
-        }
+    /// Returns the places of the rows with a prompt or an image for which `is_trained` holds.
+    pub(super) fn positions_of(&self, is_trained: impl Fn(PromptId) -> bool) -> BTreeSet<usize> {
+        let rows = self.positions.iter().zip(self.row_ids.are_trained(is_trained));
+        rows.filter_map(|(position, is_trained)| is_trained.then_some(*position)).collect()
+    }
+
+    /// Returns whether a row that gives a score is at none of these places.
+    pub(super) fn has_rows_besides(&self, positions: &BTreeSet<usize>) -> bool {
+        self.positions.iter().any(|it| !positions.contains(it))
+    }
+
+    /// Returns the places of the trained rows that are left out.
+    pub(super) fn left_out(&self) -> &BTreeSet<usize> {
+        &self.source.trained
+    }
+
+    /// Returns the number of its rows, with the trained ones that are left out.
+    pub(super) fn rows_read(&self) -> usize {
+        self.survey.rows + self.source.trained.len()
     }
 
     /// Returns the limit of its rows, if it has that many.
     pub(super) fn reached_limit(&self) -> Option<usize> {
-        (self.survey.rows == self.source.limit).then_some(self.source.limit)
+        (self.rows_read() == self.source.limit).then_some(self.source.limit)
     }
 
     /// Passes the first `limit` rows of the file to `take`, whatever its own limit is.
@@ -282,7 +350,7 @@ impl TaskSet {
         limit: usize,
         take: impl FnMut(Item) -> Result<()>,
     ) -> Result<()> {
-        let source = Source { limit, drawn: None, ..self.source.clone() };
+        let source = Source { limit, drawn: None, trained: BTreeSet::new(), ..self.source.clone() };
         source.for_each(|row| Item::read(&self.reader, row, self.scoring), take).map(drop)
     }
 
@@ -299,6 +367,7 @@ impl TaskSet {
             digest.update(item.hash.as_bytes());
             let mut item = self.survey.restrict(item);
             item.fewshot.clone_from(&self.fewshot);
+            item.limit_follows_answer = self.limit_follows_answers;
             item.has_corrected_examples = self.has_corrected_examples;
             item.classes = self.classes.as_ref().and_then(|classes| classes.choices_of(&item));
             take(item)
@@ -328,7 +397,18 @@ impl TaskSet {
 
     /// Adds warnings to [`Self::notes`].
     pub(super) fn add_warnings(&mut self, warnings: Vec<String>) {
-        self.notes.extend(warnings.into_iter().map(|it| Notice::warning(it).to_string()));
+        self.add_notices(warnings.into_iter().map(Notice::warning));
+    }
+
+    /// Adds notices to [`Self::notes`].
+    pub(super) fn add_notices(&mut self, notices: impl IntoIterator<Item = Notice>) {
+        self.notes.extend(notices.into_iter().map(|it| it.to_string()));
+    }
+
+    /// Returns whether an expected answer can have more than `limit` tokens for some model.
+    #[must_use]
+    pub fn may_expect_more_than(&self, limit: usize) -> bool {
+        self.survey.answer_tokens_max > limit
     }
 
     /// Returns the notes for the user about its rows.

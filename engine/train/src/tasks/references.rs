@@ -7,7 +7,7 @@ use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::settings::scorer::Scorer;
-use fleetune_shared::recipe::settings::text_score::TextScore;
+use fleetune_shared::recipe::settings::text_score::{TextMeasure, TextScore};
 use serde_json::{Value, json};
 
 use super::encode::at;
@@ -23,6 +23,8 @@ use crate::{EngineError, Result};
 pub(super) struct ScorerReferences {
     pub(super) name: String,
     pub(super) score: TextScore,
+    /// Whether it is BLEU, and its tokenizer follows from the script of the references.
+    pub(super) has_suited_tokenizer: bool,
     markup: Markup,
     /// Different texts of each repeated prompt, in the order of the file.
     joined: HashMap<PromptId, Vec<String>>,
@@ -33,11 +35,23 @@ pub(super) struct ScorerReferences {
 impl ScorerReferences {
     /// Returns those of each of `scorers` that compares texts. Reads the tasks if prompts repeat.
     pub(super) fn read(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Vec<Self>> {
+        let is_open = |it: &&Scorer| {
+            tasks.defaults.suits_bleu_tokenizer
+                && it
+                    .text_score()
+                    .is_some_and(|it| it.measure == TextMeasure::Bleu { tokenize: None })
+        };
+        let survey = survey_of(tasks, scorers.iter().filter(is_open), markup)?;
         let empty = |it: &Scorer| {
-            let score = it.text_score()?.clone();
+            let mut score = it.text_score()?.clone();
+            let tokenize = survey.suited_tokenizer(&it.name);
+            if tokenize.is_some() {
+                score.measure = TextMeasure::Bleu { tokenize };
+            }
             Some(Self {
                 name: it.name.clone(),
                 score,
+                has_suited_tokenizer: tokenize.is_some(),
                 markup,
                 joined: HashMap::new(),
                 seen: HashSet::new(),
@@ -115,9 +129,22 @@ pub(super) fn check_references<'a>(
     markup: Markup,
     is_whole: bool,
 ) -> Result<Vec<Notice>> {
+    let survey = survey_of(tasks, scorers, markup)?;
+    if is_whole {
+        survey.require_references()?;
+    }
+    survey.notices(tasks.defaults)
+}
+
+/// Counts the references of all questions. Reads the tasks only if any of `scorers` compares texts.
+fn survey_of<'a>(
+    tasks: &TaskSet,
+    scorers: impl IntoIterator<Item = &'a Scorer>,
+    markup: Markup,
+) -> Result<ReferenceSurvey<'a>> {
     let mut survey = ReferenceSurvey::new(scorers, markup);
     if !survey.is_needed() {
-        return Ok(Vec::new());
+        return Ok(survey);
     }
     tasks.for_each(|mut item| {
         if item.question.is_none() {
@@ -126,8 +153,5 @@ pub(super) fn check_references<'a>(
         item.columns.extend(item.expected_column.take());
         survey.add(&item.columns, &expected_of(&item), &item.place)
     })?;
-    if is_whole {
-        survey.require_references()?;
-    }
-    Ok(survey.notices())
+    Ok(survey)
 }

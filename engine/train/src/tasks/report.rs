@@ -12,6 +12,7 @@ use fleetune_data::Question;
 use fleetune_data::tokens::ImageRun;
 use fleetune_model::generate::{End, TextCodec};
 use fleetune_shared::score_rules::Correction;
+use fleetune_shared::trained_rows::TrainedRows;
 use serde_json::{Map, Value, json};
 
 use super::asking::Asking;
@@ -31,6 +32,10 @@ pub struct Report {
     pub rows: usize,
     /// Metrics by name. Those of scorers come first, in their order.
     pub values: Vec<(String, f64)>,
+    /// Rows that the weights were trained on, if the file has any.
+    pub trained_rows: Option<TrainedRows>,
+    /// Places of those that are left out.
+    pub(super) left_out: BTreeSet<usize>,
     /// Way in which the model was asked.
     pub(super) asking: Asking,
     /// Hash of the measured rows.
@@ -72,7 +77,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             shared: SharedResponses::new(),
             cut_off: 0,
             cut_off_without_first_line: 0,
-            corrections: BTreeSet::new(),
+            corrections: BTreeSet::from_iter(baselines.correction()),
             rows: 0,
             has_images: false,
             digest: blake3::Hasher::new(),
@@ -92,7 +97,9 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     ) -> Result<()> {
         let mut generated = answers.iter().enumerate().peekable();
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
-        for (task, Encoded { item, prompt, corrections, .. }) in tasks.iter().enumerate() {
+        for (task, Encoded { item, prompt, corrections, raised_limit, .. }) in
+            tasks.iter().enumerate()
+        {
             let is_corrected = |score: &str| corrections.iter().any(|it| it.changes(score));
             self.corrections.extend(corrections);
             self.rows += 1;
@@ -102,6 +109,9 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 self.count_cut_off(answer);
                 let runs = prompt.as_ref().map_or(&[][..], |prompt| prompt.image_runs());
                 let mut record = of_reply(self.rows, item, answer, runs, self.codec)?;
+                if let Some(limit) = raised_limit {
+                    record["token_limit"] = json!(limit);
+                }
                 if let Some(RewardScores { totals, by_name, .. }) = rewards {
                     record["reward"] = json!(totals[at]);
                     record["rewards"] = by_name.iter().map(|(name, it)| (name, it[at])).collect();
@@ -176,6 +186,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         Ok(Report {
             rows: self.rows,
             values,
+            trained_rows: None,
+            left_out: BTreeSet::new(),
             asking: Asking::of(self.codec.format(), vision),
             digest,
             spoiled: answers.spoiled_rows(),

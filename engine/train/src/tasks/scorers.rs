@@ -55,7 +55,7 @@ pub(crate) fn try_scorers(
     format: &ModelFormat,
     shown: usize,
 ) -> Result<RewardCheck> {
-    let tasks = TaskSet::read(path, format, &EvalOptions::of_training(recipe, limit))?;
+    let tasks = TaskSet::read(path, format, &EvalOptions::of_training(recipe, path, limit)?)?;
     let mut prompts = Vec::new();
     tasks.for_each(|item| {
         if item.is_scored && prompts.len() < SPREAD {

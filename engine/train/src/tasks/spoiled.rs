@@ -29,7 +29,7 @@ pub(super) fn spoilers(
     let found = [
         (Spoiler::EmptiedByStop, is_emptied),
         (Spoiler::StopInExpected, !accepted.is_empty() && accepted.iter().all(is_cut)),
-        (Spoiler::OverTokenLimit, task.tokens_needed.is_some()),
+        (Spoiler::OverTokenLimit, task.is_cut_off()),
     ];
     found.into_iter().filter(|it| it.1).map(|it| it.0).collect()
 }

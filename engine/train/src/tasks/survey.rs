@@ -20,6 +20,8 @@ pub(super) struct Survey {
     pub(super) digest: blake3::Hasher,
     /// Expected tokens of the longest task, without its images.
     pub(super) tokens_max: u32,
+    /// Bound of the tokens of the longest expected answer.
+    pub(super) answer_tokens_max: usize,
     /// Size of the examples before each question.
     pub(super) fewshot_bytes: usize,
     pub(super) has_images: bool,
@@ -77,6 +79,7 @@ impl Survey {
         self.rows += 1;
         self.digest.update(item.hash.as_bytes());
         self.tokens_max = self.tokens_max.max(self.text_tokens(&item));
+        self.answer_tokens_max = self.answer_tokens_max.max(item.answer_tokens_max());
         self.has_images |= !item.images.is_empty();
         self.has_questions |= item.question.is_some() || item.choices().is_some();
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
@@ -172,6 +175,16 @@ impl Survey {
         if self.scored_columns.is_empty() { &self.columns } else { &self.scored_columns }
     }
 
+    /// Says so if some rows of a classifier lack the label column that others have.
+    pub(super) fn unlabelled_fault(&self) -> Option<String> {
+        let (count, first) = self.bare_texts.as_ref().filter(|_| self.has_labelled_texts)?;
+        Some(format!(
+            "rows without the label column count as plain `text`, which distorts the \
+             loss: {count} of {} (first: {first}); remove them, or give them an empty label",
+            self.rows
+        ))
+    }
+
     /// Returns notes about columns and answers that an evaluation without rewards does not use.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::from_iter(self.unread_note());
@@ -183,16 +196,7 @@ impl Survey {
                  `prompt_template` and `completion_template`"
             ));
         }
-        if self.has_labelled_texts
-            && let Some((count, first)) = &self.bare_texts
-        {
-            let text = format!(
-                "rows without the label column are scored as plain `text`, which distorts the \
-                 loss: {count} of {} (first: {first}); remove them, or give them an empty label",
-                self.rows
-            );
-            notes.push(Notice::warning(text).to_string());
-        }
+        notes.extend(self.unlabelled_fault().map(|it| Notice::warning(it).to_string()));
         if self.untaught_rows > 0 {
             notes.push(self.untaught_warning().to_string());
         }

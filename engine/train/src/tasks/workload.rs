@@ -31,10 +31,13 @@ pub(super) struct Workload {
     /// it would be 0 for every model and every limit, replace the loss as the main score, and cost an answer to each row.
     pub(super) has_exact_match: bool,
     pub(super) corrections: BTreeSet<Correction>,
-    /// Rows that expect more tokens than the limit, and the most that one needs.
+    /// Whether a row has a higher token limit than the usual one.
+    pub(super) has_raised_limits: bool,
+    /// Rows that expect more tokens than their limit.
     too_long: Rows,
+    /// Most tokens that a row needs beyond the usual limit; 0 if none does.
     tokens_needed: usize,
-    /// Whether one of them counts for `exact_match`, and whether scorers read one.
+    /// Whether a row that is too long counts for `exact_match`, and whether scorers read one.
     judges_too_long: bool,
     scores_too_long: bool,
     beyond_context: Rows,
@@ -78,9 +81,10 @@ impl Workload {
         self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
         self.has_exact_match |= is_judged && !task.may_stay_unjudged;
         self.corrections.extend(&task.corrections);
-        if let Some(tokens) = task.tokens_needed {
+        self.tokens_needed = self.tokens_needed.max(task.tokens_needed.unwrap_or(0));
+        self.has_raised_limits |= task.raised_limit.is_some();
+        if task.is_cut_off() {
             count(&mut self.too_long);
-            self.tokens_needed = self.tokens_needed.max(tokens);
             self.judges_too_long |= is_judged;
             self.scores_too_long |= task.item.is_scored;
         }
@@ -112,7 +116,7 @@ impl Workload {
     /// Returns the advice that makes all expected answers fit, if some do not.
     pub(super) fn limit_advice(&self, limit: TokenLimit) -> Option<String> {
         let advice = format!("raise {} to {}", limit.key, self.tokens_needed);
-        self.too_long.is_some().then_some(advice)
+        (self.tokens_needed > 0).then_some(advice)
     }
 
     fn too_long_notice(&self, limit: TokenLimit) -> Option<Notice> {
@@ -129,7 +133,7 @@ impl Workload {
         } else if self.scores_too_long {
             Notice::note(text("are cut off, which lowers their scores"))
         } else {
-            Notice::warning(text("count for the loss, but get no `exact_match`"))
+            Notice::note(text("count for the loss, but get no `exact_match`"))
         })
     }
 }

@@ -173,7 +173,7 @@ fn a_task_gets_a_share_of_each_side_unless_release_0_6_began_the_run() {
 }
 
 #[test]
-fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
+fn test_rows_with_a_trained_prompt_of_any_stage_are_left_out() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let tests = write(path("tests.jsonl"), 2..10, &["other"]);
@@ -195,12 +195,34 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
     second.order.data.held_out.push(tests.clone());
     let (summary, watch) = second.run();
     summary.unwrap();
-    assert!(watch.logged("in an earlier stage: 2 of 8 validation rows"));
+    assert!(watch.logged("5 of 8 validation rows also occur in the training rows"));
+    let record = |run: &Scenario| String::from_utf8(run.bytes("validation_rows.json")).unwrap();
+    assert!(record(&first).contains(r#""rows":6,"split":null,"tasks":{"left_out":{"rows":2,"#));
+    assert!(record(&second).contains(r#""rows":3,"#), "{}", record(&second));
     assert!(notes(&first, &tests).contains("2 of 8 evaluated rows"));
     assert!(notes(&second, &tests).contains("5 of 8 evaluated rows"));
     // Results of the releases lack the file.
     fs::remove_file(second.order.out.join(TRAINED_PROMPTS_FILE)).unwrap();
     assert_eq!(notes(&second, &tests), "");
+}
+
+#[test]
+fn validation_keeps_trained_rows_only_in_stored_work_or_if_none_is_new() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = write(folder.path().join("rows.jsonl"), 0..2, &["a"]);
+    for (questions, edition, kept, said) in [
+        (1..4, 2, 2, "are left out"),
+        (1..4, 1, 3, "better than those of new rows"),
+        (0..2, 2, 2, "better than those of new rows"),
+    ] {
+        let held_out = write(folder.path().join("held.jsonl"), questions, &["a"]);
+        let mut run =
+            scenario(&rows, &json!({"eval_dataset": held_out, "defaults_edition": edition}));
+        run.order.data.held_out = vec![held_out];
+        assert!(run.run().1.logged(said), "{edition}: {said}");
+        let record: Value = serde_json::from_slice(&run.bytes("validation_rows.json")).unwrap();
+        assert_eq!(record["rows"], kept, "{edition}: {said}");
+    }
 }
 
 #[test]

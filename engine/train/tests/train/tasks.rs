@@ -229,7 +229,8 @@ fn tasks_in_training_give_the_values_of_the_eval_command() {
     let order = eval_order(run.order.model.clone(), tasks.clone());
     let report = evaluate(&order, Some(&run.order.out)).unwrap();
     let expected: BTreeMap<_, _> = report.values.into_iter().collect();
-    assert_eq!(expected["exact_match"], 2.0 / 3.0);
+    // Both leave out the trained question.
+    assert_eq!(expected["exact_match"], 1.0);
     for (name, own) in fleetune_shared::recipe::TASK_METRICS {
         assert!((steps[39].extra[name] - expected[own]).abs() < 1e-5, "{name}: {:?}", steps[39]);
     }
@@ -351,7 +352,8 @@ fn an_evaluation_reports_missing_scores_and_changed_rows() {
 fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
     let (_folder, data) = file("tasks.jsonl", text);
     let order = eval_order(run.order.model.clone(), data);
-    let (options, mut notes) = (EvalOptions::default(), Notes::default());
+    let options: EvalOptions = serde_json::from_value(json!({"keep_trained_rows": true})).unwrap();
+    let mut notes = Notes::default();
     let candidates = Candidate::read_all(&order, &options, &[None, Some(run.order.out.clone())]);
     let mut evaluator = Evaluator::load(&order, &options).unwrap();
     let measure = |candidate| {

@@ -93,6 +93,17 @@ fn bleu_is_that_of_the_corpus_and_rouge_a_mean() {
 }
 
 #[test]
+fn bleu_takes_the_tokenizer_of_the_script() {
+    let rows = [json!({"question": "今天天气很好啊", "answer": "今天天气很好"})];
+    let named = |name: &str| json!({"bleu": {"tokenize": name}});
+    let [open, chinese, usual] = [json!("bleu"), named("zh"), named("13a")].map(|scorer| {
+        let (_, lines) = evaluated_rows(&rows, &[scorer]).unwrap();
+        lines[0]["baselines"]["copied_question"]["scores"]["bleu"].as_f64()
+    });
+    assert!(open == chinese && open > Some(50.0) && usual == Some(0.0), "{open:?} {usual:?}");
+}
+
+#[test]
 fn references_in_rows_or_in_a_list_score_as_in_sacrebleu_and_rouge_score() {
     let text = std::fs::read_to_string(fixture("several_references.json")).unwrap();
     let peers: Value = text.parse().unwrap();

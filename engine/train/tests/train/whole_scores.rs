@@ -163,17 +163,69 @@ fn many_long_lines_leave_the_other_rows_their_labels() {
 }
 
 #[test]
-fn tasks_that_are_the_lines_of_running_text_get_a_warning() {
-    for (name, unit, is_warned) in [
-        ("a.txt", None, false),
-        ("a.txt", Some("paragraph"), true),
-        ("a.md", None, true),
-        ("a.md", Some("line"), false),
-    ] {
-        let keys = json!({"sample_by": unit, "metric_for_best_model": "loss"});
-        let notes = preflight((name, "The sea is calm.\n"), keys).unwrap();
-        assert_eq!(notes.contains("each line of `eval_tasks`"), is_warned, "{name}: {notes}");
+fn tasks_are_read_in_the_blocks_of_the_training() {
+    let (_learned, learned) = file("book.txt", "The ship left.\n");
+    let (_tasks, tasks) = file("tasks.txt", &"The sea is calm.\n".repeat(9));
+    let losses = [1, 2].map(|edition| {
+        let keys = json!({
+            "sample_by": "document", "packing": true, "packing_strategy": "bfd_split",
+            "max_length": 24, "max_steps": 1, "eval_steps": 1, "defaults_edition": edition,
+        });
+        let mut run = learning_an_answer(&learned, &tasks, keys);
+        run.order.data.held_out = vec![tasks.clone()];
+        let last = run.steps().remove(0);
+        (last.extra["eval_tasks_loss"] - last.extra["eval_loss"]).abs()
+    });
+    assert!(losses[0] > 1e-4 && losses[1] < 1e-4, "{losses:?}");
+}
+
+#[test]
+fn a_long_expected_answer_raises_the_limit_of_its_row() {
+    let long = "No, ".repeat(12);
+    let rows = ["Yes", "No", "Yes", "No"].map(taught);
+    let rows = [&rows[..], &[json!({"instruction": "Wet?", "output": long.repeat(3)})]].concat();
+    let found = Evaluated::of(None, &rows, json!({"limit_follows_answers": true}));
+    assert!(!found.notes.contains("count as wrong") && found.read("score_marks.json").is_empty());
+    let answers = found.read("answers.jsonl");
+    assert!(answers[0]["token_limit"].is_null() && answers[4]["token_limit"].as_u64() > Some(24));
+    assert!(answers[0]["tokens"].as_u64() <= Some(12) && answers[4]["tokens"].as_u64() > Some(12));
+    assert_eq!(found.score("macro_f1"), Some(0.0));
+
+    let essays = [taught(&"No.\n".repeat(12))];
+    let found = Evaluated::of(None, &essays, json!({"limit_follows_answers": true}));
+    assert!(found.score("loss").is_some() && found.read("answers.jsonl").is_empty());
+}
+
+#[test]
+fn a_training_raises_the_limit_unless_a_key_or_its_edition_fixes_it() {
+    let rows = lines(&[json!({"question": "Wet?", "answer": "No, ".repeat(40)})]);
+    for (limit, edition, is_cut) in [(None, 2, false), (Some(64), 2, true), (None, 1, true)] {
+        let keys =
+            json!({"eval_max_new_tokens": limit, "defaults_edition": edition, "max_length": 256});
+        let notes = preflight(("tasks.jsonl", &rows), keys).unwrap();
+        assert_eq!(notes.contains("count as wrong"), is_cut, "{limit:?} {edition}: {notes}");
     }
+}
+
+#[test]
+fn a_model_and_its_base_are_scored_without_the_trained_rows() {
+    let (_learned, learned) = file("rows.jsonl", &lines(&[taught("Yes")]));
+    let run = learning_an_answer(&learned, &learned, json!({}));
+    run.steps();
+    let rows = [taught("Yes"), json!({"instruction": "Wet?", "output": "No"})];
+    let found = Evaluated::of(Some(&run.order.out), &rows, json!({}));
+    found.says(
+        "1 of 2 evaluated rows also occur in the training rows, by their prompts, and are left",
+    );
+    assert_eq!(found.score("exact_match"), Some(0.0));
+    assert_eq!(["answers.jsonl", "base_answers.jsonl"].map(|it| found.read(it).len()), [1, 1]);
+    assert_eq!(found.read("score_marks.json"), [json!({"result": "without 1 trained row"})]);
+    assert_eq!(found.read("trained_rows.json")[0]["left_out"]["rows"], 1);
+
+    let kept = Evaluated::of(Some(&run.order.out), &rows, json!({"keep_trained_rows": true}));
+    assert_eq!(kept.score("exact_match"), Some(0.5));
+    let all = Evaluated::of(Some(&run.order.out), &rows[..1], json!({}));
+    assert_eq!(all.read("trained_rows.json"), [json!("all")]);
 }
 
 #[test]

@@ -6,15 +6,18 @@ use std::path::Path;
 
 use fleetune_proto::Client;
 use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{Artifact, InputRole, JobSpec, Notice, Recipe, Submission};
 use fleetune_train::tasks::TaskSet;
 use fleetune_train::tasks::first_rows::limit_notice;
 use fleetune_train::tasks::images::tasks_have_images;
+use fleetune_train::tasks::of_base::leave_out_learned;
 use fleetune_train::tasks::options::{own_scorers, set_scorers};
 
 use super::code::CodeSource;
+use super::later_training::later_prompts;
 use super::request::{EvalRequest, EvalWeights};
 use super::results::{Evaluated, Measured};
 use super::scorers::{scoring_of, training_of};
@@ -95,6 +98,10 @@ impl Eval {
                 )
             };
             evaluated.quantization.clone_from(&job.quantization);
+            if let Some(record) = stored(TrainedRows::FILE).await? {
+                evaluated.trained_rows = serde_json::from_reader(record)
+                    .map_err(|error| Failure::io(TrainedRows::FILE.as_ref(), &error.into()))?;
+            }
             let name = subject.reference();
             evaluated.results.push(measured(&name, summary.results, lines)?);
             if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
@@ -146,6 +153,11 @@ impl Eval {
             request.read_text_like(of_training, &trained)?.iter().for_each(|it| output.notice(it));
         }
         let rows = request.fit_to_rows(&trained, |text| output.warn(&sanitize_line(text)))?;
+        if let Subject::Named(_) = subject
+            && let Some(folder) = Box::pin(later_prompts(context, &subject.reference())).await?
+        {
+            leave_out_learned(&folder, (&rows, &trained), &mut request.options)?;
+        }
         let tasks = TaskSet::preview(&rows, &trained, &request.options)?;
         for note in tasks.notes() {
             output.notice(&Notice::from_line(note));

@@ -100,7 +100,11 @@ pub(crate) struct EvalKeys {
     /// --environment-factory replace them.
     #[arg(long, conflicts_with_all = ToolKeys::NAMES)]
     no_tools: bool,
-    /// Maximum number of tokens in a completion [default: the recipe's, or else 64, or 256 with tools]
+    /// Also score the rows that the model was trained on, which are otherwise left out
+    #[arg(long)]
+    keep_trained_rows: bool,
+    /// Maximum number of tokens in a completion [default: the recipe's, or else 64, or 256 with
+    /// tools, and more for a row that expects more]
     ///
     /// The recipe's value is its `max_completion_length`, or else its `eval_max_new_tokens`. With
     /// the scorers of a training, the default is its `eval_max_new_tokens`. The results of tools count.
@@ -205,6 +209,7 @@ impl EvalKeys {
         set_image_folder(options, self.image_folder.as_deref());
         set_likeliest_class(options, self.likeliest_class);
         set_probability(options, self.probability);
+        options.keep_trained_rows = self.keep_trained_rows;
         set_stop(options, self.stop.clone());
     }
 }

@@ -13,11 +13,13 @@ use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
 use fleetune_train::tasks::first_rows::limit_notice;
+use fleetune_train::tasks::of_base::leave_out_learned;
 use fleetune_train::tasks::options::{requested_prompting, set_streaming, set_toolbox};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report};
 use fleetune_train::{EngineError, Observer};
 
 use super::answers::AnswersFile;
+use super::later_training::later_prompts;
 use super::results::{Evaluated, Measured};
 use super::scorers::scoring_of;
 use super::stored::{BASE, scratch_file};
@@ -75,12 +77,22 @@ impl Eval {
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&request.options), &model, first)?;
         if request.has_plain_text(&trained)? {
-            let of_training = first_name.map(|name| text_reading_of(context, &name)).transpose()?;
+            let given = request.keys.text_reading();
+            let is_open = given.sample_by.is_none() || given.block_tokens.is_none();
+            let of_training = first_name
+                .filter(|_| is_open)
+                .map(|name| text_reading_of(context, &name))
+                .transpose()?;
             let notices = request.read_text_like(of_training.unwrap_or_default(), &trained)?;
             notices.iter().for_each(|notice| context.output.notice(notice));
         }
         let data =
             request.fit_to_rows(&trained, |text| context.output.warn(&sanitize_line(text)))?;
+        if let Some(name) = self.model.as_ref().map(|it| it.to_string_lossy())
+            && let Some(folder) = block_on_to_the_end(Box::pin(later_prompts(context, &name)))?
+        {
+            leave_out_learned(&folder, (&data, &trained), &mut request.options)?;
+        }
         let max_new_tokens = request.max_new_tokens();
         let EvalRequest { mut options, directions, training, tools, .. } = request;
         if let CodeSource::Folder(folder) = &tools.source {
@@ -95,7 +107,7 @@ impl Eval {
         let results = results_among(named, self.model.as_deref());
         let (device, flag) = (self.device.resolve(&context.output), self.quantization);
         let run = LocalRun { model: &model, results, device, flag, fleet_form };
-        let mut storage = BaseStorage::choose(context, &run)?;
+        let mut storage = BaseStorage::choose(context, &run)?.like_training();
         let mut order = EvalOrder {
             model,
             adapter: None,
@@ -148,17 +160,11 @@ impl Eval {
             set_streaming(&mut options, storage.streaming());
             candidates = Candidate::read_all(&order, &options, &adapters)?;
         };
-        if let Some(name) = storage.unlike_training() {
-            output.note(&sanitize_line(&format!(
-                "{name}: its training quantised the base, but this evaluation does not, so the \
-                 scores may differ; `--quantization as-trained` or `--fleet` quantises the base \
-                 as in training"
-            )));
-        }
         let (reports, files): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
         for ((name, report), lines) in names.iter().zip(&reports).zip(files) {
             evaluated.results.push(measured(name, report, lines)?);
         }
+        evaluated.trained_rows.clone_from(&reports[0].trained_rows);
         evaluated.quantization = order.quantization.and_then(quantization_name).map(Into::into);
         base_order = base_model.map(|model| EvalOrder { model, ..order.clone() });
         // The user's file has only the named models, and is complete even if the base fails.
@@ -261,20 +267,17 @@ impl Eval {
     }
 }
 
-/// Returns how the training behind `name` has read plain text. The weights are usable without that.
+/// Returns how the training behind `name` has read plain text.
 fn text_reading_of(context: &Context, name: &Path) -> Result<TextReading, Failure> {
-    match TrainedBase::of_name(context, name) {
-        Err(Failure::Error(why)) => {
-            context.output.warn(&sanitize_line(&format!(
-                "cannot tell how the training of {} split plain text into rows, so give \
-                 --sample-by and --block-tokens if it did: {}",
-                name.display(),
-                why.message
-            )));
-            Ok(TextReading::default())
-        }
-        trained => Ok(trained?.text),
-    }
+    let trained = TrainedBase::of_name(context, name).map_err(|failure| {
+        let name = name.display();
+        failure
+            .reworded(|why| {
+                format!("cannot tell how the training of {name} read plain text: {why}")
+            })
+            .hint("say it with --sample-by and --block-tokens")
+    });
+    Ok(trained?.text)
 }
 
 /// Loads the base of an order in place of any earlier one, whose evaluator must have been dropped.

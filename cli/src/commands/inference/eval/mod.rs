@@ -6,6 +6,7 @@ mod earlier;
 mod examples;
 mod job;
 mod keys;
+mod later_training;
 mod list;
 mod local;
 mod request;
@@ -42,7 +43,7 @@ use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::overwrite::OverwriteArgs;
-use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
+use crate::commands::options::storage::StorageArg;
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
@@ -107,7 +108,7 @@ pub(crate) struct Eval {
     #[arg(long)]
     rerun: bool,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
-    /// [default split: validation, or else test]
+    /// [default split: test, or else validation]
     #[arg(long, value_name = "NAME")]
     data: PathBuf,
     /// Score the completions: a kind such as rougeL, FILE.py:FUNCTION, or an entry of `scorers` in
@@ -142,7 +143,8 @@ pub(crate) struct Eval {
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
-    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP, conflicts_with = "sweep")]
+    /// Storage of the base in memory [default: as-trained]
+    #[arg(long, value_name = "FORMAT", conflicts_with = "sweep")]
     quantization: Option<StorageArg>,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,

@@ -107,12 +107,15 @@ impl EvalRequest {
             (folder, directions, training);
     }
 
-    /// Returns the most tokens of a completion.
+    /// Returns the most tokens of a completion, if the user, a recipe or a training has set that.
+    fn named_limit(&self) -> Option<usize> {
+        self.keys.max_new_tokens.or(self.tools.max_new_tokens).or(self.scoring_tokens)
+    }
+
+    /// Returns the most tokens of a completion. Unless it is named, a row that expects more gets more.
     pub(crate) fn max_new_tokens(&self) -> usize {
-        let default =
-            if self.options.tools().is_some() { TOOL_EVAL_NEW_TOKENS } else { EVAL_NEW_TOKENS };
-        let given = self.keys.max_new_tokens.or(self.tools.max_new_tokens);
-        given.or(self.scoring_tokens).unwrap_or(default)
+        let has_tools = self.tools.has_any || self.options.tools().is_some();
+        self.named_limit().unwrap_or(if has_tools { TOOL_EVAL_NEW_TOKENS } else { EVAL_NEW_TOKENS })
     }
 
     /// Returns the file with the rows for weights that were asked as `trained`.
@@ -135,6 +138,7 @@ impl EvalRequest {
             warn(&warning);
             self.scoring_tokens = None;
         }
+        self.options.limit_follows_answers = self.named_limit().is_none();
         if let (count @ 1.., Some((files, of_file))) = (self.keys.num_fewshot, &self.examples) {
             draw_examples((files, of_file), &rows, count.into(), trained, &mut self.options)?;
         }
@@ -151,7 +155,11 @@ impl EvalRequest {
         scratch: &Path,
     ) -> Result<JobSpec, Failure> {
         let EvalWeights { mut measured, mut files, is_adapter, scorer_inputs } = weights;
-        files.extend(data_files(rows, file_options_of(tasks), &self.options, scratch)?);
+        // A job has the option only where it can change a score. The results of tools count as answers.
+        let mut options = self.options.clone();
+        options.limit_follows_answers &=
+            options.tools().is_some() || tasks.may_expect_more_than(self.max_new_tokens());
+        files.extend(data_files(rows, file_options_of(tasks), &options, scratch)?);
         measured.no_base = is_adapter && self.keys.no_base;
         let here = || CodeSource::Folder(self.options.reward_folder.clone());
         let of_scorers = scorer_inputs.map_or_else(here, CodeSource::Job);
@@ -162,9 +170,9 @@ impl EvalRequest {
             CodeSource::Job(of_training) => inputs.extend(self.stored_encoders(of_training)),
             CodeSource::Folder(_) => files.extend(encoder_inputs(&self.options)?),
         }
-        let mut longest = task_tokens(tasks, &self.options, measured.visions.first())?;
+        let mut longest = task_tokens(tasks, &options, measured.visions.first())?;
         for vision in measured.visions.iter().skip(1) {
-            longest = longest.max(task_tokens(tasks, &self.options, Some(vision))?);
+            longest = longest.max(task_tokens(tasks, &options, Some(vision))?);
         }
         inputs.extend(submitter.uploads.add(files));
         let max_new_tokens = u32::try_from(self.max_new_tokens()).unwrap_or(u32::MAX);

@@ -12,6 +12,7 @@ use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::tool_use::is_tool_metric;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,6 +41,8 @@ pub(super) struct Evaluated {
     pub(super) whole_model: Option<String>,
     /// Format to which the base was quantised as it loaded.
     pub(super) quantization: Option<String>,
+    /// Rows of the file that the models were trained on, if it has any.
+    pub(super) trained_rows: Option<TrainedRows>,
 }
 
 pub(super) struct Measured {
@@ -60,6 +63,10 @@ pub(crate) struct ModelJson<'a> {
     /// `adapter`, `rows`: The model's name, and the number of measured rows.
     pub(super) adapter: &'a str,
     pub(super) rows: Option<u64>,
+    /// The number of further rows that are left out because they were trained on; absent if there
+    /// are none, and with `--sweep` or a range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) trained_rows: Option<usize>,
     #[serde(flatten)]
     pub(super) of_job: Option<OfJob<'a>>,
     #[serde(flatten)]
@@ -187,6 +194,7 @@ impl Evaluated {
             training,
             whole_model: None,
             quantization: None,
+            trained_rows: None,
         }
     }
 
@@ -272,7 +280,10 @@ impl Evaluated {
         let noun = if rows == "1" { "row" } else { "rows" };
         let storage = self.quantization.as_deref().map(sanitize_line);
         let storage = storage.map(|it| format!(", on a base in {it}")).unwrap_or_default();
-        let metrics = format!("{}\n{rows} {noun}{storage}", table.text("nothing measured"));
+        let left_out = self.trained_rows.as_ref().and_then(TrainedRows::mark);
+        let left_out = left_out.map(|it| format!(", {it}")).unwrap_or_default();
+        let metrics =
+            format!("{}\n{rows} {noun}{left_out}{storage}", table.text("nothing measured"));
         let is_shown =
             |it: &&Measured| it.has_scores() && (it.adapter != BASE || self.results.len() == 1);
         let errors =
@@ -299,7 +310,8 @@ impl Show for Evaluated {
                 contrasts: result.contrasts(base, None),
             });
             let quantization = self.quantization.as_deref();
-            to_json(&ModelJson { quantization, against_base, ..result.json() })
+            let trained_rows = self.trained_rows.as_ref().and_then(TrainedRows::left_out);
+            to_json(&ModelJson { trained_rows, quantization, against_base, ..result.json() })
         };
         self.results.iter().map(one).collect()
     }

@@ -33,7 +33,7 @@ pub(crate) struct Scoring {
     pub(crate) scorers: ScorerList,
     /// Folder that their Python files are relative to.
     pub(crate) folder: PathBuf,
-    /// The recipe's `eval_max_new_tokens`, if its evaluations generate completions.
+    /// The recipe's limit of the completions in its evaluations, if it sets one.
     pub(crate) max_new_tokens: Option<usize>,
     pub(crate) directions: Directions,
     pub(crate) training: ScoredTraining,
@@ -57,7 +57,7 @@ impl ScoredTraining {
 
 impl Scoring {
     pub(crate) fn of(recipe: &Recipe, folder: &Path) -> Self {
-        let max_new_tokens = recipe.evaluation.tasks.as_ref().map(|it| it.max_new_tokens);
+        let max_new_tokens = recipe.named_answer_limit();
         Self {
             scorers: ScorerList::of(recipe),
             folder: folder.into(),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::view::JobView;
 use serde_json::Value;
@@ -17,14 +17,16 @@ use crate::recipe::recipe_of;
 pub(crate) struct DefaultTools {
     pub(super) keys: ToolKeys,
     pub(super) source: CodeSource,
-    /// Limit of the completions of a recipe with tools. It also holds without them, so that both tests are alike.
+    /// Whether the recipe has any. Their token limit also holds without them, so that both tests are alike.
+    pub(super) has_any: bool,
+    /// That limit, if the recipe sets it.
     pub(super) max_new_tokens: Option<usize>,
 }
 
 impl Default for DefaultTools {
     fn default() -> Self {
         let source = CodeSource::Folder(PathBuf::new());
-        Self { keys: ToolKeys::default(), source, max_new_tokens: None }
+        Self { keys: ToolKeys::default(), source, has_any: false, max_new_tokens: None }
     }
 }
 
@@ -32,10 +34,9 @@ impl DefaultTools {
     /// Returns those of a recipe whose Python files are at `source`.
     pub(crate) fn of(recipe: &Recipe, source: CodeSource) -> Self {
         let sampled = recipe.objective.online().map(|it| it.generation.max_completion_length);
-        let validated = recipe.evaluation.tasks.as_ref().map(|it| it.max_new_tokens);
-        let max_new_tokens =
-            recipe.tools().map(|_| sampled.or(validated).unwrap_or(TOOL_EVAL_NEW_TOKENS));
-        Self { keys: ToolKeys::of(recipe.keys()), source, max_new_tokens }
+        let has_any = recipe.tools().is_some();
+        let max_new_tokens = sampled.or(recipe.named_answer_limit()).filter(|_| has_any);
+        Self { keys: ToolKeys::of(recipe.keys()), source, has_any, max_new_tokens }
     }
 }
 

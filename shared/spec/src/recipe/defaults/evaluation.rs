@@ -15,6 +15,12 @@ pub struct EvalDefaults {
     pub dense_storage: Quantization,
     /// Storage on a GPU of a base whose files are quantised.
     pub quantized_storage: Quantization,
+    /// Whether rows that the weights were trained on are left out of scores and of validation.
+    pub leaves_out_trained_rows: bool,
+    /// Whether BLEU takes the tokenizer that suits the script of the references.
+    pub suits_bleu_tokenizer: bool,
+    /// Whether rows that lack a column of the training are refused, and not scored as plain text.
+    pub refuses_stray_text: bool,
 }
 
 impl EvalDefaults {
@@ -25,6 +31,9 @@ impl EvalDefaults {
             guesses_encoding: edition.guesses_encoding(),
             dense_storage: Quantization::Bfloat16,
             quantized_storage: Quantization::AsStored { bfloat16: true },
+            leaves_out_trained_rows: edition.default_since(2, true, false),
+            suits_bleu_tokenizer: edition.default_since(2, true, false),
+            refuses_stray_text: edition.default_since(2, true, false),
         }
     }
 

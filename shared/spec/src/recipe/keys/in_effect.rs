@@ -52,6 +52,15 @@ impl Run<'_> {
         (self.data.over_length == OverLength::Truncate).then_some(self.data.truncation)
     }
 
+    pub(super) fn answer_limit(&self) -> Option<Value> {
+        let tokens = self.evaluation.tasks.as_ref()?.max_new_tokens;
+        Some(if self.limit_follows_answers() {
+            json!(format!("{tokens} or more"))
+        } else {
+            json!(tokens)
+        })
+    }
+
     pub(super) fn lora(&self) -> Option<&Lora> {
         content!(&self.method, Method::Lora)
     }

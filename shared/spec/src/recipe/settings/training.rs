@@ -3,7 +3,9 @@
 
 pub use fleetune_basics::AdamW;
 
+use super::super::Recipe;
 use super::super::enums::{EvalStrategy, OptimName, ScheduleArgs, ScheduleName};
+use super::tools::HasTools;
 
 /// Rows per micro-batch and micro-batches per optimizer step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +140,7 @@ pub struct Evaluation {
 pub struct EvalTasks {
     /// Path of their file, as written in the recipe; empty if there is [none](Self::file).
     pub path: String,
-    /// Maximum number of tokens in a generated answer.
+    /// Maximum number of tokens in a generated answer, unless [its row raises that](Recipe::limit_follows_answers).
     pub max_new_tokens: usize,
 }
 
@@ -147,6 +149,25 @@ impl EvalTasks {
     #[must_use]
     pub fn file(&self) -> Option<&str> {
         Some(self.path.as_str()).filter(|path| !path.is_empty())
+    }
+}
+
+impl Recipe {
+    /// Returns the limit of the answers to its tasks, if a key sets that.
+    #[must_use]
+    pub fn named_answer_limit(&self) -> Option<usize> {
+        let (keys, tasks) = (self.keys(), self.evaluation.tasks.as_ref()?);
+        let is_of_rollouts =
+            self.objective.online().is_some() && (keys.has_scorers() || self.tools().is_some());
+        (keys.eval_max_new_tokens.is_some() || is_of_rollouts).then_some(tasks.max_new_tokens)
+    }
+
+    /// Returns whether a task whose expected answer exceeds [`EvalTasks::max_new_tokens`] gets a higher limit.
+    #[must_use]
+    pub fn limit_follows_answers(&self) -> bool {
+        self.evaluation.tasks.is_some()
+            && self.named_answer_limit().is_none()
+            && self.keys().edition().default_since(2, true, false)
     }
 }
 

@@ -19,6 +19,7 @@ use fleetune_shared::{
 };
 use fleetune_train::tasks::asking::ask_base_like;
 use fleetune_train::tasks::images::tasks_have_images;
+use fleetune_train::tasks::of_base::leave_out_planned;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::super::file::{Trials, refused};
@@ -63,7 +64,7 @@ impl<'a> Planner<'a, '_> {
             Some(Trials::All) => templates(parent)?,
             None | Some(Trials::Best) => {
                 parent.require_known_result()?;
-                self.warn_of_swept_tools(&parent.result);
+                self.require_known_tools(&parent.result)?;
                 vec![Part { of: &parent.result, suffix: None, trials: None }]
             }
         };
@@ -97,16 +98,18 @@ impl<'a> Planner<'a, '_> {
         Ok(planned)
     }
 
-    /// Warns if the test of a sweep's best trial cannot know that trial's tools.
-    fn warn_of_swept_tools(&self, sweep: &StageResult) {
+    /// Refuses the test of a sweep's best trial if it cannot know that trial's tools.
+    fn require_known_tools(&self, sweep: &StageResult) -> Result<(), Failure> {
         let differ =
             sweep.by_values.iter().any(|(_, it)| it.recipe.tools() != sweep.recipe.tools());
         if differ && !self.stage.options.tool_keys().names_tools() {
-            self.warn(
-                "the trials differ in their tools, and this stage takes those of the first trial, whichever \
-                 wins; set `tools` in the stage, or test each trial with its own by `trials: all`",
-            );
+            return Err(refused(
+                "the trials differ in their tools, and the best trial is not known yet; set `tools` \
+                 in the stage, or test each trial with its own by `trials: all`"
+                    .into(),
+            ));
         }
+        Ok(())
     }
 
     /// Returns the nearest stage that sets a scoring, among those that the weights come from.
@@ -176,11 +179,15 @@ impl<'a> Planner<'a, '_> {
         request.examples.get_or_insert_with(of_training);
         if request.has_plain_text(&of.prompting)? {
             if !request.reads_text_alike(text_readings, &of.prompting)? {
-                self.warn(
-                    "the trials differ in the unit or the blocks of plain text, and this stage takes those of the first \
-                     trial, whichever wins; set `sample_by` and `block_tokens` in the stage, or test each trial in its \
-                     own blocks with `trials: all`",
-                );
+                let or_each = if is_base {
+                    ""
+                } else {
+                    ", or test each trial in its own blocks with `trials: all`"
+                };
+                return Err(refused(format!(
+                    "the trials differ in the unit or the blocks of plain text, and this stage can take \
+                     only one; set `sample_by` and `block_tokens` in the stage{or_each}"
+                )));
             }
             let notices = request.read_text_like(text_readings[0], &of.prompting)?;
             notices.iter().for_each(|notice| self.output.notice(notice));
@@ -192,6 +199,10 @@ impl<'a> Planner<'a, '_> {
                 "the base cannot be asked exactly as it is beside the result; give that stage's recipe the keys \
                  of prompts and images that it inherits",
             );
+        }
+        if is_base {
+            let training = (&of.training_files[..], &of.training_file_options);
+            leave_out_planned(training, (&rows, &of.prompting), &mut request.options)?;
         }
         fetch_encoders(&mut request.options, &self.output)?;
         let tasks = TaskSet::preview(&rows, &of.prompting, &request.options)?;
