@@ -66,7 +66,7 @@ class Workload:
         raise NotImplementedError
 
 
-TWO_STEPS: Json = {"r": RANK, "target_modules": "all-linear", "max_steps": 2, "save_steps": 0}
+TWO_STEPS: Json = {"r": RANK, "target_modules": "all-linear", "max_steps": 2, "save_steps": 0, "allow_imprecise_gradient": True}
 FOUR_BITS = {key: NF4[key] for key in ("load_in_4bit", "bnb_4bit_quant_type", "bnb_4bit_use_double_quant")}
 
 
@@ -83,7 +83,7 @@ def train(stage: Stage, title: str, rows: list[Json], recipe: Json, batches: tup
     else:
         raise OutOfMemory(f"needs {least / 2**30:.2f} GiB, and {stage.free_bytes / 2**30:.2f} GiB of the GPU are free")
     path = program.write_recipe(stage.model, rows, recipe)
-    output, log = program.outputs("train", path, "--out", path.parent / "run", "--device", "cuda", "--output", "json")
+    output, log = program.outputs("train", path, "--out", path.parent / "run", "--device", "cuda", "--output", "json", "--verbose")
     plan = re.search(r"gradient_checkpointing: (.*?), (?:chosen automatically|by an estimate)", log)
     count = batch * recipe.get("gradient_accumulation_steps", 1)
     # The plan of `auto` does not say that it offloads.

@@ -2,6 +2,9 @@
 //!
 //! Some models have activations that bf16 rounds too coarsely, such as attention keys with a large
 //! common part. Their gradients are then mostly noise, although the loss looks right.
+//!
+//! A run leaves INT8 for floats, which fit the same memory. It cannot leave bf16, because its memory
+//! was planned and reserved for that type, so it is refused.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe};
 use crate::checkpoint::Inputs;
 use crate::result_cache::{CacheKey, ResultCache};
 use crate::step_source::Metrics;
-use crate::{Observer, Result};
+use crate::{EngineError, Observer, Result};
 
 /// The same text for all runs, so that the result belongs to the base alone.
 const TEXT: &str = "The ferry left the harbour at six, and most passengers slept through the \
@@ -109,8 +112,18 @@ pub(crate) fn row(
     Ok(ids)
 }
 
-/// Makes `comparisons` on a [`row`], and warns of each whose gradients differ much. Returns the metrics
-/// for the next step.
+/// Outcome of the comparisons.
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// Metrics for the next step, from which the check of the result warns.
+    pub(crate) metrics: Metrics,
+    /// Whether the run must multiply in floats instead of INT8.
+    pub(crate) leaves_int8: bool,
+    /// Reason why the run must not train.
+    pub(crate) refusal: Option<EngineError>,
+}
+
+/// Makes `comparisons` on a [`row`].
 pub(crate) fn check(
     (recipe, row, data): (&Recipe, &[u32], Option<&Dataset>),
     ops: &Arc<dyn Backend>,
@@ -118,8 +131,8 @@ pub(crate) fn check(
     model: &mut Model,
     cache: Option<&ResultCache>,
     observer: &mut dyn Observer,
-) -> Result<Metrics> {
-    let mut reported = Metrics::new();
+) -> Result<Findings> {
+    let mut findings = Findings::default();
     for &comparison in comparisons {
         let metrics = match comparison.metrics((row, data), ops, model, cache) {
             // The steps themselves may fit.
@@ -136,14 +149,30 @@ pub(crate) fn check(
             observer.notice(Notice::warning(text));
             continue;
         }
-        let warning = precision_warning(recipe, &metrics);
-        // Whoever asks for INT8 wants to know its cost, also below the limit.
-        if warning.is_some() || comparison == Comparison::Int8 {
-            reported.extend(metrics);
+        match (precision_warning(recipe, &metrics), comparison) {
+            (Some(_), _) if recipe.keys().allows_imprecise_gradient() => {
+                findings.metrics.extend(metrics);
+            }
+            (Some(why), Comparison::Bf16) => {
+                findings.refusal = Some(EngineError::input(format!(
+                    "{why}, or keep bfloat16 with `allow_imprecise_gradient: true`"
+                )));
+                break;
+            }
+            (Some(_), Comparison::Int8) => {
+                findings.leaves_int8 = true;
+                observer.notice(Notice::note(format!(
+                    "the run goes on in floats, because `int8_matmul` puts the gradient of this \
+                     base {:.0} % off",
+                    100.0 * metrics[INT8_GRADIENT_ERROR]
+                )));
+            }
+            // Whoever asks for INT8 wants to know its cost, also below the limit.
+            (None, Comparison::Int8) => findings.metrics.extend(metrics),
+            (None, Comparison::Bf16) => {}
         }
-        warning.into_iter().for_each(|warning| observer.notice(Notice::warning(warning)));
     }
-    Ok(reported)
+    Ok(findings)
 }
 
 /// Returns a backend on the device of `ops` whose activations are f32.

@@ -1,4 +1,4 @@
-//! Warnings of a base whose gradient the arithmetic of its run spoils.
+//! Findings on a base whose gradient the arithmetic of its run spoils.
 
 use std::collections::BTreeMap;
 

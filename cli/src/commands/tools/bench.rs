@@ -140,6 +140,7 @@ impl Bench {
             "per_device_train_batch_size": self.micro_batch,
             "max_steps": self.warm + self.steps,
             "save_steps": 0,
+            "allow_imprecise_gradient": true,
         }));
         if self.method.is_low_rank() {
             set(json!({"r": self.rank, "lora_alpha": 2 * self.rank}));

@@ -52,6 +52,9 @@ pub(crate) struct Inputs {
     /// Whether the process that wrote the checkpoint multiplied in INT8. Its device and memory decide that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) int8_products: bool,
+    /// Whether the run has found that INT8 spoils its gradient, and so multiplies in floats for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_left_int8: bool,
 }
 
 /// Sizes that online RL has taken from its memory. They decide the rounding on a GPU.

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
+use fleetune_compute::ops::int8::Products;
 use fleetune_model::Model;
 use fleetune_shared::recipe::LoopSettings;
 use fleetune_shared::{Notice, TrainOrder, TrainerEvent};
@@ -19,12 +20,12 @@ use crate::initial_weights::InitialWeights;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
 use crate::pause::pause_step;
-use crate::precision::Comparison;
+use crate::precision::{Comparison, Findings};
 use crate::prompt_sharing::{self, PromptSharing};
 use crate::result_cache::KnownHashes;
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
-use crate::step_source::{Metrics, StepSource};
+use crate::step_source::StepSource;
 use crate::tasks::TrainingTasks;
 use crate::{EngineError, Observer, Result, best, filled_passes, precision, trial_pass};
 
@@ -83,7 +84,12 @@ pub(super) fn open<'a>(
         start.restore_weights(setup, &mut model)?;
     }
     // The optimizer's states do not exist yet, and leave their memory to it.
-    let first_metrics = check_precision(order, setup, start, &mut model, observer)?;
+    let Findings { metrics: first_metrics, leaves_int8, refusal } =
+        check_precision(order, setup, start, &mut model, observer)?;
+    if leaves_int8 {
+        model.set_training_products(Products::Float);
+        (inputs.int8_products, inputs.has_left_int8) = (false, true);
+    }
     let mut trainables = source.trainables();
     trainables.splice(0..0, model.trainables_mut());
     let optimizer = setup.optimizer(order, trainables)?;
@@ -114,6 +120,8 @@ pub(super) fn open<'a>(
     } else {
         let Run { source, model, .. } = &mut run;
         source.begin(model, observer).map_err(|halt| halt.into_error(0))?;
+        // A wrong kernel spoils a gradient too, and the trial pass has named it by now.
+        refusal.map_or(Ok(()), Err)?;
         source.use_initial_weights(model, steps, observer).map_err(|halt| halt.into_error(0))?;
     }
     Ok(run)
@@ -126,15 +134,15 @@ fn check_precision(
     start: &Start,
     model: &mut Model,
     observer: &mut dyn Observer,
-) -> Result<Metrics> {
+) -> Result<Findings> {
     let due = Comparison::due(&setup.recipe, setup.products, start.earlier_inputs());
     if due.is_empty() || model.fingerprint.is_none() {
-        return Ok(Metrics::new());
+        return Ok(Findings::default());
     }
     if setup.precision_row.len() < precision::TOKENS_MIN {
         let text = "the run does not check its precision, because `max_length` leaves too few tokens for that";
         observer.notice(Notice::note(text));
-        return Ok(Metrics::new());
+        return Ok(Findings::default());
     }
     let cache = cached_results::of_base(order, setup, model).unwrap_or_else(|error| {
         observer.notice(Notice::warning(format!("{error}; the run checks its precision anew")));

@@ -96,6 +96,7 @@ impl Start {
         let Some(Resumed { folder, state: earlier, inputs: then }) = &self.resume else {
             return Ok((new, inputs));
         };
+        inputs.has_left_int8 = then.has_left_int8;
         // The records outlast an attempt on the CPU, which uses none of them.
         inputs.fills_passes = then.fills_passes;
         inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);

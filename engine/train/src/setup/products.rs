@@ -15,7 +15,7 @@ pub(super) fn of_run(
     earlier: Option<&Inputs>,
     observer: &mut dyn Observer,
 ) -> Products {
-    let is_int8 = planned.is_in_effect();
+    let is_int8 = planned.is_in_effect() && !earlier.is_some_and(|then| then.has_left_int8);
     if let Some(note) = planned.note(spec) {
         observer.notice(Notice::note(note));
     }

@@ -32,6 +32,8 @@ pub(crate) fn scenario(name: &str, folder: &tempfile::TempDir, keys: &Value) -> 
     let rows = folder.path().join("rows.jsonl");
     std::fs::write(&rows, (0..12).map(row).collect::<String>()).unwrap();
     let mut recipe = json!({"max_length": 32, "per_device_train_batch_size": 2, "max_steps": 9, "learning_rate": 3e-3, "save_steps": 2, "save_total_limit": 10});
+    // Random weights amplify any rounding.
+    recipe["allow_imprecise_gradient"] = true.into();
     recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     Scenario::new(&model(name), &rows, recipe)
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use fleetune_shared::result_check::BF16_GRADIENT_ERROR as METRIC;
 use safetensors::SafeTensors;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::{Scenario, Watch, fixture};
+use crate::{Scenario, fixture};
 
 /// Writes a tiny Pythia whose keys have the common part `offset`, which leaves exact attention as it is.
 fn pythia(folder: &Path, offset: f32) {
@@ -28,14 +28,10 @@ fn pythia(folder: &Path, offset: f32) {
     fs::copy(from.join("config.json"), folder.join("config.json")).unwrap();
 }
 
-fn run(model: &Path, dtype: &str, cache: &Path) -> Watch {
-    let keys =
-        json!({"dtype": dtype, "max_steps": 1, "max_length": 128, "over_length": "truncate"});
-    let mut scenario = Scenario::new(model, &fixture("train/tiny-llama/rows.jsonl"), keys);
-    scenario.order.data.cache = Some(cache.to_owned());
-    let (summary, watch) = scenario.run();
-    summary.unwrap();
-    watch
+fn scenario(model: &Path, mut keys: Value) -> Scenario {
+    (keys["max_steps"], keys["max_length"]) = (1.into(), 128.into());
+    keys["over_length"] = "truncate".into();
+    Scenario::new(model, &fixture("train/tiny-llama/rows.jsonl"), keys)
 }
 
 /// Returns the inodes of the files below a folder that have a comparison. A new one replaces its file.
@@ -51,20 +47,36 @@ fn comparisons(path: &Path) -> Vec<u64> {
 }
 
 #[test]
+fn a_base_that_bf16_spoils_is_refused_before_a_step() {
+    let model = tempfile::tempdir().unwrap();
+    pythia(model.path(), 1000.0);
+    let (summary, watch) = scenario(model.path(), json!({"dtype": "bfloat16"})).run();
+    let refused = summary.unwrap_err().to_string();
+    assert!(refused.contains("set `dtype: float32`") && watch.steps().is_empty(), "{refused}");
+}
+
+#[test]
 #[ignore = "slow"]
-fn only_a_base_that_bf16_spoils_gets_a_warning_and_is_measured_once() {
-    for (offset, dtype, warns) in
-        [(0.0, "bfloat16", false), (1000.0, "bfloat16", true), (1000.0, "float32", false)]
-    {
+fn other_runs_train_and_measure_their_base_once() {
+    for (offset, keys, is_reported) in [
+        (0.0, json!({"dtype": "bfloat16"}), false),
+        (1000.0, json!({"dtype": "bfloat16", "allow_imprecise_gradient": true}), true),
+        (1000.0, json!({"dtype": "bfloat16", "defaults_edition": 1}), true),
+        (1000.0, json!({"dtype": "float32"}), false),
+    ] {
         let [model, cache] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         pythia(model.path(), offset);
         let [first, second] = [(); 2].map(|()| {
-            let watch = run(model.path(), dtype, cache.path());
-            assert_eq!(watch.logged("set `dtype: float32`"), warns, "{offset} in {dtype}");
-            assert_eq!(watch.steps()[0].extra.contains_key(METRIC), warns);
+            let mut run = scenario(model.path(), keys.clone());
+            run.order.data.cache = Some(cache.path().to_owned());
+            let (summary, watch) = run.run();
+            summary.unwrap();
+            // The check of the result warns, from the metric.
+            assert!(!watch.logged("set `dtype: float32`"), "{keys}");
+            assert_eq!(watch.steps()[0].extra.contains_key(METRIC), is_reported, "{keys}");
             comparisons(cache.path())
         });
-        assert_eq!(first.len(), usize::from(dtype == "bfloat16"));
+        assert_eq!(first.len(), usize::from(keys["dtype"] == "bfloat16"));
         assert_eq!(first, second);
     }
 }

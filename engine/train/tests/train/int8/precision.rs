@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{changed_llama, keys, tiny};
 use crate::{Watch, fixture, offloading};
 
-const REMEDY: &str = "set `int8_matmul: false`";
+const FALLBACK: &str = "the run goes on in floats";
 
 /// Runs a step in bf16, so that both comparisons are due.
 fn run(model: &Path, int8: bool, cache: &Path) -> Watch {
@@ -32,7 +32,7 @@ fn only_runs_in_int8_report_its_error_whatever_the_cache_holds() {
         panic!("{:?}", watches.each_ref().map(error));
     };
     assert!((1e-3..0.1).contains(&computed) && cached == computed, "{computed} {cached}");
-    assert!(!watches.iter().any(|watch| watch.logged(REMEDY)));
+    assert!(!watches.iter().any(|watch| watch.logged(FALLBACK)));
 
     // Plain text also trains the first prediction, even beside rows with a prompt.
     let mut plain = tiny(None, keys(true, &json!({"dtype": "bfloat16", "max_steps": 1})));
@@ -45,9 +45,9 @@ fn only_runs_in_int8_report_its_error_whatever_the_cache_holds() {
 }
 
 #[test]
-fn a_base_that_int8_spoils_gets_a_warning() {
+fn a_run_whose_gradient_int8_spoils_goes_on_in_floats_also_after_a_resume() {
     // A huge channel that no weight reads changes nothing in floats, and drowns all others in INT8.
-    let [model, cache] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let model = tempfile::tempdir().unwrap();
     changed_llama(model.path(), |name, values| {
         if name.contains("post_attention_layernorm") {
             values[0] = 1e4;
@@ -55,9 +55,25 @@ fn a_base_that_int8_spoils_gets_a_warning() {
             values.iter_mut().step_by(64).for_each(|value| *value = 0.0);
         }
     });
-    let watch = run(model.path(), true, cache.path());
-    assert!(watch.logged(REMEDY) && error(&watch) > Some(0.5), "{:?}", error(&watch));
-    assert!(!watch.logged("set `dtype: float32`"));
+    let begin = |int8: bool, allows: bool| {
+        let more = json!({"max_steps": 2, "save_steps": 1, "allow_imprecise_gradient": allows});
+        let mut scenario = tiny(None, keys(int8, &more));
+        scenario.order.model = model.path().into();
+        scenario
+    };
+    let (floats, mut left) = (begin(false, false), begin(true, false));
+    floats.steps();
+    let (_, first) = left.run_until(Some(1));
+    assert!(first.logged(FALLBACK) && error(&first).is_none());
+    left.order.resume_from = Some(left.order.out.clone());
+    let (summary, second) = left.run();
+    summary.unwrap();
+    assert!(!second.logged("INT8"));
+    assert_eq!(left.bytes("adapter_model.safetensors"), floats.bytes("adapter_model.safetensors"));
+
+    let (summary, kept) = begin(true, true).run();
+    summary.unwrap();
+    assert!(!kept.logged(FALLBACK) && error(&kept) > Some(0.5), "{:?}", error(&kept));
 }
 
 #[test]

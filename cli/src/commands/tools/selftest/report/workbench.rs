@@ -125,7 +125,7 @@ impl Workbench {
                 "target_modules": "all-linear", "max_length": training.tokens,
                 "per_device_train_batch_size": rows, "gradient_accumulation_steps": training.batches,
                 "gradient_checkpointing": "auto", "max_steps": training.steps, "save_steps": 0,
-                "learning_rate": 2e-4,
+                "learning_rate": 2e-4, "allow_imprecise_gradient": true,
             });
             extend(&mut keys, &training.keys);
             let run = resolve(keys.clone())?;
