@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 /// Smallest share of a change that counts as kept.
 const KEPT_MIN: f64 = 0.95;
 
+/// Smallest share of a change with which a file is still exported.
+const USABLE_MIN: f64 = 0.5;
+
 /// Largest noise that counts as harmless. Errors have no common direction, so a model bears many times
 /// its change: after DPO, SmolLM2-135M kept 97 % of its gain in margin at a noise of 32, and 68 % at 500.
 const NOISE_MAX: f64 = 100.0;
@@ -30,6 +33,11 @@ impl KeptChange {
     /// Returns whether too much of the change is rounded away.
     pub(crate) fn is_lossy(self) -> bool {
         self.kept < KEPT_MIN
+    }
+
+    /// Returns whether most of the change is rounded away.
+    pub(crate) fn is_mostly_lost(self) -> bool {
+        self.kept < USABLE_MIN
     }
 
     /// Returns what is left after a second, independent rounding.

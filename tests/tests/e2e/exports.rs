@@ -142,6 +142,19 @@ fn no_program_is_said_to_load_a_damaged_adapter() {
 }
 
 #[test]
+fn an_export_that_loses_most_of_an_adapter_writes_no_file() {
+    let folder = Folder::new();
+    folder.write("rows.jsonl", r#"{"text": "one two three"}"#);
+    let keys = "dataset_name: rows.jsonl\nmax_length: 64\nmax_steps: 1\nlearning_rate: 1e-9";
+    folder.write("faint.yaml", &format!("model_name_or_path: base\n{keys}"));
+    folder.run("train faint.yaml --out faint", 0);
+    let refused = folder.run("export faint --out faint.gguf", 1);
+    assert!(refused.contains("keeps only") && refused.contains("`--type f32`"), "{refused}");
+    assert!(!folder.0.path().join("faint.gguf").exists());
+    folder.run("export faint --out faint.gguf --type f32", 0);
+}
+
+#[test]
 fn merge_and_export_say_what_they_keep_of_an_adapter() {
     let folder = Folder::new();
     let says = |line: &str, status: i32, text: &str| {

@@ -23,7 +23,8 @@ use crate::recipe::{NamedWeights, local_path};
 
 /// Write a model or an adapter as a GGUF file.
 ///
-/// llama.cpp and Ollama read such files. An adapter must be a LoRA adapter.
+/// llama.cpp and Ollama read such files. An adapter must be a LoRA adapter. A --type that would lose
+/// most of an adapter's change is refused.
 ///
 /// A model's vision tower goes into a second file, `mmproj-FILE`, which llama.cpp takes as --mmproj.
 #[derive(Debug, Args)]
@@ -89,13 +90,6 @@ impl Export {
         let mmproj = mmproj.transpose()?;
         let file = |path| self.overwrite.file("--modelfile", path, inputs.chain([&self.gguf]));
         let modelfile_out = self.modelfile.as_deref().map(file).transpose()?;
-        let mut summary = gguf.write_by_rename(&context.output, || match &base {
-            Some(base) => export_adapter(&what, base, &self.gguf, self.kind),
-            None => export_model(&what, &self.gguf, self.kind),
-        })?;
-        if let Some((modelfile, out)) = modelfile.zip(modelfile_out) {
-            summary.warnings.extend(out.write_in_place(&context.output, || modelfile.write())?);
-        }
         let measured = match &base {
             Some(base) => {
                 ExportedChange::of_adapter(&what, base, self.kind).map(Some).map_err(Failure::from)
@@ -108,10 +102,20 @@ impl Export {
                 ExportedChange::of_model(&what, find, self.kind)
             }
         };
-        // The file is complete, so a missing base does not fail the export.
+        if let Ok(Some(measured)) = &measured {
+            measured.require_most()?;
+        }
+        let mut summary = gguf.write_by_rename(&context.output, || match &base {
+            Some(base) => export_adapter(&what, base, &self.gguf, self.kind),
+            None => export_model(&what, &self.gguf, self.kind),
+        })?;
+        if let Some((modelfile, out)) = modelfile.zip(modelfile_out) {
+            summary.warnings.extend(out.write_in_place(&context.output, || modelfile.write())?);
+        }
+        // A merged model is whole without its base, so a missing base does not fail the export.
         let change = match measured {
             Ok(None) => Change::Absent,
-            Ok(Some(ExportedChange { change, warning })) => {
+            Ok(Some(ExportedChange { change, warning, .. })) => {
                 summary.warnings.extend(warning);
                 Change::Measured(change)
             }

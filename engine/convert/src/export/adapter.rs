@@ -32,17 +32,7 @@ pub fn export_adapter(
     out: &Path,
     kind: FileType,
 ) -> Result<ExportSummary> {
-    let mut adapter = adapter::load(folder)?;
-    let spec = spec_of(base)?;
-    limits::check_architecture(base, &spec, "convert_lora_to_gguf.py")?;
-    let resized = adapter.resize(&spec)?;
-    adapter.check_compatible(&resized)?;
-    let resized = (resized.vocab_size != spec.vocab_size).then_some(
-        "was trained with another vocabulary than the base's; merge it into its base and export that",
-    );
-    if let Some(why) = resized.or_else(|| unsupported_reason(&adapter, &spec)) {
-        return Err(EngineError::input(format!("{}: {why}", folder.display())));
-    }
+    let (adapter, spec) = exportable(folder, base)?;
     let warnings =
         format_warning(folder, base)?.into_iter().chain(differences(&adapter, &spec)).collect();
     let alpha = adapter.config().lora_alpha;
@@ -79,6 +69,22 @@ pub fn export_adapter(
         bytes,
         warnings,
     })
+}
+
+/// Reads the adapter in `folder` and the configuration of `base`, if llama.cpp can apply one to the other.
+pub(super) fn exportable(folder: &Path, base: &Path) -> Result<(Adapter, ModelSpec)> {
+    let mut adapter = adapter::load(folder)?;
+    let spec = spec_of(base)?;
+    limits::check_architecture(base, &spec, "convert_lora_to_gguf.py")?;
+    let resized = adapter.resize(&spec)?;
+    adapter.check_compatible(&resized)?;
+    let resized = (resized.vocab_size != spec.vocab_size).then_some(
+        "was trained with another vocabulary than the base's; merge it into its base and export that",
+    );
+    if let Some(why) = resized.or_else(|| unsupported_reason(&adapter, &spec)) {
+        return Err(EngineError::input(format!("{}: {why}", folder.display())));
+    }
+    Ok((adapter, spec))
 }
 
 /// Returns a warning if llama.cpp, which takes the format from `base`, would ask the adapter in

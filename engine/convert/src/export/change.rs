@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use fleetune_compute::memory;
 use fleetune_compute::optim::kept::ChangeSums;
 use fleetune_compute::tensor::slices;
-use fleetune_model::{WeightFiles, adapter, spec_of};
+use fleetune_model::WeightFiles;
 use fleetune_shared::MergeOnto;
 use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::phase::Phase;
 
-use super::adapter::{Factor, tensors};
+use super::adapter::{Factor, exportable, tensors};
 use super::file_type::{FileType, TensorPlace, TensorType};
 use super::layout::parts;
+use super::limits;
 use super::rows::in_chunks;
 use crate::change::{KeptChange, half_type};
 use crate::merge::{AdapterMerge, Unmerged};
@@ -29,15 +30,18 @@ pub struct ExportedChange {
     pub change: KeptChange,
     /// If the file's type is too coarse, it names one that is not.
     pub warning: Option<String>,
+    /// Whether the file's own type loses most of the change.
+    is_mostly_lost: bool,
 }
 
 impl ExportedChange {
     /// Measures the export of the adapter in `folder`, by the product of the shares of all A and all B.
     ///
     /// # Errors
-    /// If the adapter or the configuration of `base` cannot be read.
+    /// If the adapter cannot be exported for `base`.
     pub fn of_adapter(folder: &Path, base: &Path, kind: FileType) -> Result<Self> {
-        let factors = tensors(&adapter::load(folder)?, &spec_of(base)?)?;
+        let (adapter, spec) = exportable(folder, base)?;
+        let factors = tensors(&adapter, &spec)?;
         Self::of(kind, &|kind| {
             let mut sides = [ChangeSums::default(); 2];
             for Factor { name, shape, matrix, orders } in &factors {
@@ -65,10 +69,11 @@ impl ExportedChange {
         let Some(merge) = AdapterMerge::read(model)? else { return Ok(None) };
         let merged = merge.change()?;
         if kind == FileType::F32 {
-            return Ok(Some(Self { change: merged.change, warning: None }));
+            return Ok(Some(Self { change: merged.change, warning: None, is_mostly_lost: false }));
         }
-        let base = WeightFiles::open(&merge.find_base(model, base()?.as_deref())?)?;
         let files = WeightFiles::open(model)?;
+        limits::check(model, files.spec())?;
+        let base = WeightFiles::open(&merge.find_base(model, base()?.as_deref())?)?;
         let own = Self::of(kind, &|kind| {
             let own = KeptChange::of(sample(&files, &base, merge.onto, kind)?);
             Ok(KeptChange { noise: own.noise * merged.stored_norm, ..own })
@@ -76,10 +81,21 @@ impl ExportedChange {
         Ok(Some(Self { change: merged.change.then(own.change), ..own }))
     }
 
+    /// Refuses a file that would be closer to the base than to the trained model.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] with a type that keeps the change.
+    pub fn require_most(&self) -> Result<()> {
+        let refusal = self.warning.as_ref().filter(|_| self.is_mostly_lost);
+        refusal.map_or(Ok(()), |why| Err(EngineError::input(why.clone())))
+    }
+
     /// Measures `kind`, and if that fails the change, finer types until one keeps it.
     fn of(kind: FileType, measure: &dyn Fn(FileType) -> Result<KeptChange>) -> Result<Self> {
         let change = measure(kind)?;
-        let Some(fault) = change.fault() else { return Ok(Self { change, warning: None }) };
+        let Some(fault) = change.fault() else {
+            return Ok(Self { change, warning: None, is_mostly_lost: false });
+        };
         let finer: &[FileType] = match kind {
             FileType::F32 | FileType::F16 => &[],
             FileType::Bf16 | FileType::Q8_0 => &[FileType::F16],
@@ -97,7 +113,7 @@ impl ExportedChange {
             kind.name(),
             remedy.name()
         );
-        Ok(Self { change, warning: Some(warning) })
+        Ok(Self { change, warning: Some(warning), is_mostly_lost: change.is_mostly_lost() })
     }
 }
 

@@ -185,6 +185,7 @@ fn noise_of_an_export_is_relative_to_the_adapter_however_it_was_merged() {
     let [exact, merged] = ["exact", "merged"].map(|it| inputs.export(it, FileType::Q4_0));
     assert!((merged.change.noise / exact.change.noise - 1.0).abs() < 0.01, "{exact:?} {merged:?}");
     assert!(merged.change.noise > 100.0 && merged.warning.is_some(), "{merged:?}");
+    merged.require_most().unwrap();
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn a_quantised_base_swallows_the_change_in_its_own_type() {
     inputs.merge_onto(["base.gguf", "merged"], MergeOnto::AsStored, None);
     let again = inputs.export("merged", FileType::Q4_0);
     assert!(again.change.kept < 0.2, "{again:?}");
-    assert!(again.warning.unwrap().contains("rounding to q4_0 keeps only"));
+    assert!(again.require_most().unwrap_err().to_string().contains("rounding to q4_0 keeps only"));
 }
 
 #[test]
