@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 
 use fleetune_card::publishing::ADAPTER_CONFIG;
-use fleetune_card::{GITIGNORE, IGNORED, ModelCard, README, Source, is_path_of_machine};
+use fleetune_card::{GITIGNORE, IGNORED, ModelCard, README, Source};
 use fleetune_shared::BlobHash;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use serde::{Deserialize, Serialize};
@@ -79,7 +79,7 @@ pub(crate) fn add_card(folder: &Path, card: Result<ModelCard, Failure>, output: 
     }
 }
 
-/// Writes a card, and says what to look at before the folder is published.
+/// Writes a card and its record.
 pub(crate) fn save_card(folder: &Path, card: ModelCard, output: &Output) -> Result<(), Failure> {
     let write = |name: &str, text: String| {
         let path = folder.join(name);
@@ -97,22 +97,7 @@ pub(crate) fn save_card(folder: &Path, card: ModelCard, output: &Output) -> Resu
         ));
     }
     let record = Record { card, readme, adapter: hash_of(&folder.join(ADAPTER))? };
-    write(CARD_RECORD, json!(record).to_string())?;
-    // PEFT and earlier releases find the base by this path, so only the user can replace it.
-    let names_path = |config: fleetune_shared::AdapterConfig| {
-        config.base_model_name_or_path.is_some_and(|it| {
-            let is_local = base_named(&it, Some(&record.card)) == Source::path(&it);
-            is_path_of_machine(&it) || (is_local && it.contains('/'))
-        })
-    };
-    if record.card.is_adapter() && fleetune_model::adapter::config_of(folder).is_ok_and(names_path)
-    {
-        output.note(&format!(
-            "adapter_config.json has the path of its base; to publish it, run \
-             `fleetune adapters publish {shown} --out DIR --base-model ORG/NAME`"
-        ));
-    }
-    Ok(())
+    write(CARD_RECORD, json!(record).to_string())
 }
 
 /// Adds the rules to the folder's `.gitignore` once, so that the user may edit them.

@@ -21,10 +21,14 @@ const ROUTINE_PHRASES: [&str; 11] = [
     "reference log-probabilities of ",
 ];
 
+/// Beginnings of the lines that ask nothing of a user, and that only `--verbose` shows.
+const DETAIL_PREFIXES: [&str; 2] = ["gradient_checkpointing: none", "common prompts saved "];
+
 /// Importance of a line for a person at a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LogLineKind {
     LongPhase,
+    Detail,
     Routine,
     Remarkable,
 }
@@ -34,6 +38,8 @@ impl LogLineKind {
         let is_warning = Notice::from_line(line).as_warning().is_some();
         if line.starts_with(LINE_PREFIX) {
             Self::LongPhase
+        } else if DETAIL_PREFIXES.iter().any(|prefix| line.starts_with(prefix)) {
+            Self::Detail
         } else if !is_warning && ROUTINE_PHRASES.iter().any(|phrase| line.contains(phrase)) {
             Self::Routine
         } else {
@@ -48,17 +54,20 @@ impl Output {
         let text = sanitize(line);
         match LogLineKind::of(line) {
             LogLineKind::LongPhase => self.progress(Topic::LongPhase, &text),
+            LogLineKind::Detail if !self.is_verbose() => {}
             LogLineKind::Routine if self.has_brief_notes() => {
                 self.progress(Topic::LongPhase, &text);
             }
-            LogLineKind::Routine | LogLineKind::Remarkable => self.note(&text),
+            LogLineKind::Detail | LogLineKind::Routine | LogLineKind::Remarkable => {
+                self.note(&text)
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::LogLineKind::{LongPhase, Remarkable, Routine};
+    use super::LogLineKind::{Detail, LongPhase, Remarkable, Routine};
     use super::*;
 
     #[test]
@@ -66,6 +75,15 @@ mod tests {
         for (line, kind) in [
             ("in progress: loading, 25 % after 2 s", LongPhase),
             ("49 rows, 1615 tokens, longest row 40; 0 dropped, 0 truncated", Routine),
+            (
+                "gradient_checkpointing: none, chosen automatically; the run needs about 9 MiB",
+                Detail,
+            ),
+            (
+                "gradient_checkpointing: full, chosen automatically; the run needs about 9 MiB",
+                Routine,
+            ),
+            ("common prompts saved 20 of 90 tokens", Detail),
             ("merging 28 adapted layers", Routine),
             ("18 rows, 541 tokens, longest row 32; 30 dropped, 0 truncated", Remarkable),
             ("ended early after step 3 of 40: 1 evaluations without a better loss", Remarkable),
