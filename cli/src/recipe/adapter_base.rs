@@ -372,5 +372,5 @@ fn mismatch(adapter: &Path, base: &Path) -> Result<Option<String>, Failure> {
     if !fleetune_model::has_weights(base)? {
         return Ok(None);
     }
-    Ok(adapter::load(adapter)?.base_mismatch_warning(base)?)
+    Ok(adapter::load(adapter)?.base_mismatch(base)?)
 }

@@ -111,7 +111,7 @@ impl RewardModels {
         let adapter = adapter_in(name, folder)?;
         // This is the trainer's comparison. That of the preflight passes every quantised base.
         if !policy.is_provided && has_weights(policy.path)? {
-            if let Some(why) = adapter.base_mismatch_warning(policy.path)? {
+            if let Some(why) = adapter.base_mismatch(policy.path)? {
                 return Err(refused(name, &why).hint(ON_SAME_BASE));
             }
         } else if let Some(base) = &adapter.config().base_model_name_or_path

@@ -19,7 +19,7 @@ pub(crate) trait AdapterSource {
 
     fn expand_token_rows(&self, adapter: &mut Adapter) -> Result<()>;
 
-    /// Returns a warning if `adapter` is known to be trained on another base.
+    /// Returns the reason if `adapter` is known to be trained on another base.
     fn base_mismatch(&self, adapter: &Adapter) -> Result<Option<String>>;
 }
 
@@ -47,6 +47,6 @@ impl AdapterSource for LoadedBase<'_> {
     }
 
     fn base_mismatch(&self, adapter: &Adapter) -> Result<Option<String>> {
-        adapter.base_mismatch_warning(self.path)
+        adapter.base_mismatch(self.path)
     }
 }

@@ -22,7 +22,7 @@ use super::printer::{ReplyPrinter, warn_of, warn_of_unanswered};
 use super::storage::{BaseStorage, LocalRun};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
+use crate::commands::options::model::{BASE_HELP, MODEL_HELP, OTHER_BASE_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::options::tools::ToolArgs;
@@ -43,6 +43,8 @@ pub(crate) struct Generate {
     named: Option<PathBuf>,
     #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
+    #[arg(long, help = OTHER_BASE_HELP)]
+    allow_other_base: bool,
     // The roles of MODEL and `--base`, which `run` assigns.
     #[arg(skip)]
     model: Option<PathBuf>,
@@ -126,7 +128,8 @@ impl Generate {
         let mut storage = BaseStorage::choose(context, &run)?;
         loop {
             let mut has_printed = false;
-            let answered = storage.generator(adapter.as_deref()).and_then(|generator| {
+            let loaded = storage.generator(adapter.as_deref(), self.allow_other_base);
+            let answered = loaded.and_then(|generator| {
                 let asked = (images.clone(), tools.clone());
                 self.answer(generator, asked, &settings, &mut has_printed, output)
             });

@@ -11,6 +11,8 @@ pub(crate) const MODEL_HELP: &str = "A model or an adapter: a folder, a GGUF fil
 /// Help of `--base`.
 pub(crate) const BASE_HELP: &str =
     "Base model of the adapter [default: the one that it was trained on]";
+/// Help of `--allow-other-base`.
+pub(crate) const OTHER_BASE_HELP: &str = "Use an adapter even if it was trained on another base";
 
 /// Returns the model and the adapter for MODEL and `--base`. Without a base, the model may still
 /// turn out to be an adapter.

@@ -50,7 +50,7 @@ pub(crate) struct SendArgs {
     /// This check, the preflight, runs on your machine before any upload if the files are there,
     /// and otherwise on the coordinator, in a sandbox like a trainer's. It cannot find bad rows
     /// beyond those that it reads, or changed training rows of a resumed run unless it reads all of
-    /// them. Nor can it tell that a reward model, merge or resumed run has another base, if that
+    /// them. Nor can it tell that an adapter or a resumed run has another base, if that
     /// base is quantised.
     #[arg(long)]
     pub(crate) skip_check: bool,

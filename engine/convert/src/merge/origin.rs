@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use fleetune_model::adapter::MERGE_RECORD;
 use fleetune_model::files_of;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::progress::ProgressReader;
@@ -14,8 +15,6 @@ use serde_json::Value;
 
 use super::rounding::MergedChange;
 use crate::{EngineError, Result};
-
-const FILE: &str = "origin.json";
 
 /// Inputs and settings of a merge.
 #[derive(Clone, Debug, Serialize)]
@@ -82,7 +81,7 @@ impl Origin {
             #[serde(skip_serializing_if = "Option::is_none")]
             change: Option<MergedChange>,
         }
-        let path = folder.join(FILE);
+        let path = folder.join(MERGE_RECORD);
         let text = serde_json::to_string_pretty(&Content { origin: self, change })
             .map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text + "\n"))
@@ -102,7 +101,7 @@ pub(crate) struct AdapterMerge {
 impl AdapterMerge {
     /// Reads the record of the model at `model`; `None` if it has none, or that of another method.
     pub(crate) fn read(model: &Path) -> Result<Option<Self>> {
-        let path = model.join(FILE);
+        let path = model.join(MERGE_RECORD);
         let bytes = match std::fs::read(&path) {
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 return Ok(None);

@@ -6,7 +6,6 @@ use fleetune_compute::memory;
 use fleetune_model::adapter;
 use fleetune_model::{WeightFiles, head_warning};
 use fleetune_shared::{Device, MergeOrder, TrainSummary, TrainerEvent};
-use fleetune_train::preflight::require_own_base;
 use fleetune_train::trained_prompts::TrainedPrompts;
 use fleetune_train::{Observer, publish};
 
@@ -40,10 +39,11 @@ pub fn merge_with_rounding(
     if let Some(Ok(image)) = &image {
         estimate.workspace.0 += image.tower_bytes;
     }
-    let mismatch = adapter.base_mismatch_warning(&order.model)?;
-    require_own_base(order, mismatch.as_deref())?;
+    if !order.other_base {
+        adapter::require_own_base(adapter.base_mismatch(&order.model)?)?;
+        towers.require_all()?;
+    }
     let mut log = |message| observer.event(TrainerEvent::Log { message });
-    mismatch.map(&mut log);
     head_warning(&order.model, base.spec())?.map(&mut log);
     fleetune_model::stop_tokens_warning(&order.model).map(&mut log);
     if spec.vocab_size != base.spec().vocab_size {

@@ -68,18 +68,32 @@ impl TowerChanges {
         Ok(changes)
     }
 
+    /// Refuses a base that lacks a tensor which the adapter changes.
+    pub(super) fn require_all(&self) -> Result<()> {
+        self.describe_left_out().map_or(Ok(()), |why| {
+            Err(EngineError::input(format!(
+                "{why}; name the whole base with --base, or merge locally without them \
+                 (--allow-other-base)"
+            )))
+        })
+    }
+
+    fn describe_left_out(&self) -> Option<String> {
+        self.left_out.first().map(|name| {
+            format!(
+                "the adapter changes {} tensors that no tower of this base has, such as `{}`",
+                self.left_out.len(),
+                name.escape_debug()
+            )
+        })
+    }
+
     /// Iterates over the lines for the log.
     pub(super) fn notes(&self) -> impl Iterator<Item = Notice> {
         let merged = (self.layers.len() + self.replaced.len() > 0)
             .then(|| Notice::note("merging the adapter's part for vision or audio too"));
-        let left_out = self.left_out.first().map(|name| {
-            Notice::warning(format!(
-                "the adapter's changes to {} tensors, such as `{}`, are left out, because no tower of this \
-                 base has them; to keep them, merge into the whole base with PEFT",
-                self.left_out.len(),
-                name.escape_debug()
-            ))
-        });
+        let left_out =
+            self.describe_left_out().map(|why| Notice::note(format!("{why}; they are left out")));
         merged.into_iter().chain(left_out)
     }
 

@@ -10,6 +10,7 @@ use fleetune_convert::merge::{
 };
 use fleetune_model::adapter;
 use fleetune_model::generate::Generator;
+use fleetune_model::generate::generator::load_generator_by;
 use fleetune_model::save_adapter;
 use fleetune_model::{Model, ModelFingerprint};
 use fleetune_shared::{MergeOnto, MergeOrder, TrainSummary, TrainerEvent};
@@ -226,13 +227,13 @@ fn an_adapter_knows_its_base_in_every_form_and_no_other() {
     for kind in FileType::ALL {
         let form = at(&format!("{}.gguf", kind.name()));
         export_model(&base, &form, kind).unwrap();
-        assert_eq!(adapter.base_mismatch_warning(&form).unwrap(), None, "{}", kind.name());
+        assert_eq!(adapter.base_mismatch(&form).unwrap(), None, "{}", kind.name());
         let other = at(&format!("other-{}.gguf", kind.name()));
         export_model(&stranger, &other, kind).unwrap();
-        assert!(adapter.base_mismatch_warning(&other).unwrap().is_some(), "{}", kind.name());
+        assert!(adapter.base_mismatch(&other).unwrap().is_some(), "{}", kind.name());
     }
     let unmarked = adapter::load(&fixture("merge/lora.adapter")).unwrap();
-    assert_eq!(unmarked.base_mismatch_warning(&stranger).unwrap(), None);
+    assert_eq!(unmarked.base_mismatch(&stranger).unwrap(), None);
 
     let order = |model: &Path, other_base| MergeOrder {
         model: model.into(),
@@ -254,20 +255,31 @@ fn an_adapter_knows_its_base_in_every_form_and_no_other() {
     let scaled = Model::load(&base).unwrap();
     std::fs::create_dir(&moved).unwrap();
     fleetune_model::save(&moved, &scaled, &base).unwrap();
-    assert_eq!(adapter.base_mismatch_warning(&moved).unwrap(), None);
+    assert_eq!(adapter.base_mismatch(&moved).unwrap(), None);
     let file = moved.join("model.safetensors");
     let mut weights = tensors(&file);
     let name = "model.layers.0.mlp.up_proj.weight";
     weights.insert(name.into(), (&weights[name] * 1.0001).unwrap());
     candle_core::safetensors::save(&weights, &file).unwrap();
-    assert!(adapter.base_mismatch_warning(&moved).unwrap().is_some());
+    assert!(adapter.base_mismatch(&moved).unwrap().is_some());
 
-    let warning = |model: &Path| {
-        let answerer = Generator::load(model, Some(&at("adapter"))).unwrap();
-        answerer.warning().map(str::to_owned)
-    };
-    assert_eq!(warning(&base), None);
-    assert!(warning(&stranger).unwrap().contains("another base"));
+    // So it does in another float type, unless only the rounding differs.
+    for (factor, is_other) in [(1.0_f64, false), (1.05, true)] {
+        let mut halved = weights.clone();
+        halved.insert(name.into(), (&weights[name] * factor).unwrap());
+        halved.values_mut().for_each(|it| *it = it.to_dtype(DType::F16).unwrap());
+        candle_core::safetensors::save(&halved, &file).unwrap();
+        assert_eq!(adapter.base_mismatch(&moved).unwrap().is_some(), is_other, "{factor}");
+    }
+
+    let trained = at("adapter");
+    Generator::load(&base, Some(&trained)).unwrap();
+    let bare = Generator::load(&stranger, None).unwrap();
+    for refused in [Generator::load(&stranger, Some(&trained)), bare.with_adapter(Some(&trained))] {
+        assert!(refused.err().unwrap().to_string().contains("--allow-other-base"));
+    }
+    let allowing = load_generator_by(&stranger, None, true, || Model::load(&stranger)).unwrap();
+    allowing.with_adapter(Some(&trained)).unwrap();
 }
 
 #[test]

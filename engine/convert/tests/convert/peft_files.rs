@@ -143,6 +143,26 @@ fn a_saved_module_of_a_tower_replaces_its_weight_if_it_fits() {
 }
 
 #[test]
+fn a_base_without_the_tower_of_an_adapter_is_refused_unless_allowed() {
+    let (base, name) = (model("qwen3_5"), "model.visual.merger.linear_fc9.weight");
+    let keys = json!({"modules_to_save": ["merger.linear_fc9"]});
+    let trained = lora(base.path(), &keys, &[(name, wave(&[16, 16]))]);
+    let refused = merged(base.path(), trained.path()).unwrap_err().to_string();
+    assert!(refused.contains("that no tower of this base has"), "{refused}");
+
+    let out = tempdir().unwrap();
+    let order = MergeOrder {
+        model: base.path().into(),
+        adapter: trained.path().into(),
+        out: out.path().into(),
+        onto: MergeOnto::AsStored,
+        other_base: true,
+    };
+    merge(&order, &mut SilentObserver).unwrap();
+    assert!(!weights(out.path()).contains_key(name));
+}
+
+#[test]
 fn adapters_of_experts_and_routers_are_combined() {
     for (family, method) in [("qwen3_moe", "svd"), ("gpt_oss", "cat")] {
         let (base, one) = (model(family), fixture(&format!("families/{family}/adapter")));

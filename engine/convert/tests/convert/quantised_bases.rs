@@ -6,13 +6,14 @@ use std::path::Path;
 use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::merge::merge;
 use fleetune_convert::vocabulary::{SpareRows, add_tokens};
+use fleetune_model::adapter::{MERGE_RECORD, OtherBase};
 use fleetune_model::{EMBEDDING, Model, ModelFingerprint, WeightFiles, adapter, spec_of};
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use tempfile::tempdir;
 
 use crate::fixture;
 use crate::layouts::SilentObserver;
-use crate::peft_files::json_of;
+use crate::peft_files::{json_of, merged};
 
 fn logits(model: &Path, adapter: Option<&Path>) -> Vec<Vec<f32>> {
     let mut model = Model::load(model).unwrap();
@@ -45,7 +46,8 @@ fn assert_keeps_logits(model: &str, format: &str) {
         let folder = tempdir().unwrap();
         let out = folder.path().join("merged");
         let (base, adapter) = (base.clone(), adapter.clone());
-        let order = MergeOrder { model: base, adapter, out: out.clone(), onto, other_base: false };
+        // One adapter of PEFT serves all formats.
+        let order = MergeOrder { model: base, adapter, out: out.clone(), onto, other_base: true };
         merge(&order, &mut SilentObserver).unwrap();
         assert_eq!(spec_of(&out).unwrap().stored, None);
         assert_eq!(json_of(&out.join("config.json")).get("quantization_config"), None);
@@ -110,6 +112,35 @@ fn new_tokens_keep_the_format_of_a_base_without_weights() {
     add_tokens(base.path(), (&["[unit]".into()], &[]), SpareRows::Replaced, copy.path()).unwrap();
     let [old, new] = [&base, &copy].map(|it| spec_of(it.path()).unwrap().stored);
     assert!(old.is_some() && old == new, "{old:?}, {new:?}");
+}
+
+#[test]
+fn an_adapter_of_a_gptq_base_does_not_fit_its_own_merge() {
+    let base = fixture("quantised/dense-gptq-sym/model");
+    let of_peft = fixture("quantised/dense.init");
+    let identity = Some(ModelFingerprint::of(&base).unwrap());
+    let folder = tempdir().unwrap();
+    adapter::write(folder.path(), &adapter::load(&of_peft).unwrap().with_base(identity)).unwrap();
+    for trained in [of_peft.as_path(), folder.path()] {
+        let once = merged(&base, trained).unwrap();
+        let twice = merged(once.path(), trained).unwrap_err().to_string();
+        assert!(twice.contains("would apply it twice"), "{twice}");
+    }
+
+    // A job gets no record of the merge.
+    let once = merged(&base, folder.path()).unwrap();
+    std::fs::remove_file(once.path().join(MERGE_RECORD)).unwrap();
+    let trained = adapter::load(folder.path()).unwrap();
+    assert_eq!(trained.other_base(once.path(), &mut None).unwrap(), Some(OtherBase::OwnMerge));
+    let copy = fixture("quantised/dense-ct-fp8/model");
+    assert_eq!(trained.other_base(&copy, &mut None).unwrap(), None);
+}
+
+#[test]
+fn an_adapter_of_peft_does_not_cross_from_an_original_to_awq() {
+    let of_peft = fixture("quantised/dense.init");
+    let refused = merged(&fixture("quantised/dense-awq-sym/model"), &of_peft);
+    assert!(refused.unwrap_err().to_string().contains("only one is in AWQ"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Adapter that is not attached to a model.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::PathBuf;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, KeyValues, Mixer};
@@ -13,7 +13,7 @@ use super::file_layout::weight_of;
 use super::token_rows::TokenRows;
 use super::towers::{Towers, refused};
 use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
-use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE, WeightFiles};
+use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE};
 use crate::{EngineError, Result};
 
 /// Modules that PEFT lists in `modules_to_save` of a sequence classifier. A base has none of them.
@@ -33,6 +33,8 @@ pub struct Adapter {
     tables: BTreeMap<String, Tensor>,
     /// Identity of the model it was trained on, if known.
     base: Option<ModelFingerprint>,
+    /// Folder that it was read from, if any.
+    pub(super) folder: Option<PathBuf>,
     /// Class of transformers that its file names for the base, if any.
     pub(super) base_class: Option<String>,
     /// Name that its file has for the text part of the base.
@@ -79,6 +81,7 @@ impl Adapter {
             saved_modules,
             tables: BTreeMap::new(),
             base: None,
+            folder: None,
             base_class: None,
             text_name: TextName::Usual,
             token_rows: BTreeMap::new(),
@@ -175,38 +178,6 @@ impl Adapter {
     #[must_use]
     pub fn base(&self) -> Option<&ModelFingerprint> {
         self.base.as_ref()
-    }
-
-    /// Returns a warning if this adapter was trained on another model than the one at `model`.
-    /// Reads that model only if the adapter has the identity of its base.
-    ///
-    /// # Errors
-    /// As [`ModelFingerprint::of`].
-    pub fn base_mismatch_warning(&self, model: &Path) -> Result<Option<String>> {
-        let Some(base) = &self.base else { return Ok(None) };
-        Ok((!base.matches(&ModelFingerprint::of(model)?)).then(|| self.other_base(model)))
-    }
-
-    /// Returns [`Self::base_mismatch_warning`] if a few rows of `files`, those of `model`, show it.
-    ///
-    /// # Errors
-    /// If a row cannot be read.
-    pub fn sampled_base_mismatch(
-        &self,
-        model: &Path,
-        files: &WeightFiles,
-    ) -> Result<Option<String>> {
-        let Some(base) = &self.base else { return Ok(None) };
-        Ok((!base.may_match(files)?).then(|| self.other_base(model)))
-    }
-
-    fn other_base(&self, model: &Path) -> String {
-        let named = self.config.base_model_name_or_path.as_deref();
-        let named = named.map_or_else(String::new, |name| format!(", `{}`", name.escape_debug()));
-        format!(
-            "the adapter was trained on another base{named}: its weights are not those of {}",
-            model.display()
-        )
     }
 
     /// Returns the configuration.

@@ -21,7 +21,7 @@ use crate::weights::shards::{Shards, metadata};
 use crate::{EngineError, Result};
 use crate::{HEAD, ModelFingerprint, read_all};
 
-const TENSORS: &str = "adapter_model.safetensors";
+pub(super) const TENSORS: &str = "adapter_model.safetensors";
 /// Metadata key of the base's identity, stored as JSON.
 const BASE: &str = "fleetune.base";
 /// Maximum size of `adapter_config.json`.
@@ -186,7 +186,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
     let base = metadata(&path, BASE)?.and_then(|text| serde_json::from_str(&text).ok());
     let mut adapter = Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base);
     (adapter.token_rows, adapter.base_class) = (rows, base_class);
-    adapter.text_name = text_name;
+    (adapter.text_name, adapter.folder) = (text_name, Some(dir.to_owned()));
     Ok(adapter.with_towers(towers))
 }
 

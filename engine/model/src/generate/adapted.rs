@@ -1,6 +1,5 @@
 //! A model with the adapter that answers for it. Generators and evaluations compute through it.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::open_backend;
@@ -19,7 +18,7 @@ use crate::decode::{Request, ResidentAdapter};
 use crate::decoder::check_batch;
 use crate::images::LatestRows;
 use crate::parameters::Weights;
-use crate::{EngineError, Model, Result, head_warning};
+use crate::{EngineError, Model, Result};
 
 /// Log-likelihood of a text.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -133,19 +132,6 @@ impl Likelihood {
         }
         Ok(())
     }
-}
-
-/// Returns why the answers of the model at `base` may be wrong, such as an adapter of another base.
-///
-/// # Errors
-/// If a file of the base cannot be read.
-pub fn weights_warning(
-    base: &Path,
-    spec: &ModelSpec,
-    adapter: Option<&Adapter>,
-) -> Result<Option<String>> {
-    let mismatch = adapter.map(|adapter| adapter.base_mismatch_warning(base)).transpose()?;
-    Ok(mismatch.flatten().or(head_warning(base, spec)?))
 }
 
 /// Opens `device` for a base in the format `how`. Without one, only a GPU computes in bf16.

@@ -9,13 +9,13 @@ use fleetune_data::{ModelFormat, Question, ReplyContext, ReplyParts, Tokenizer};
 use fleetune_spec::recipe::Prompting;
 use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
-use super::adapted::{AdaptedModel, LoadedAdapter, weights_warning};
+use super::adapted::{AdaptedModel, LoadedAdapter};
 use super::codec::TextCodec;
 use super::response::Response;
 use super::sample::Settings;
 use crate::decode::End;
 use crate::decode::driver::{Allocation, Driver};
-use crate::{Model, Result, adapter};
+use crate::{Model, Result, adapter, head_warning};
 
 /// Loaded model with one adapter or none, which generates answers.
 pub struct Generator {
@@ -24,7 +24,6 @@ pub struct Generator {
     codec: TextCodec,
     /// With the vocabulary of the adapter.
     spec: ModelSpec,
-    warning: Option<String>,
 }
 
 /// What the generators of all adapters share.
@@ -32,6 +31,8 @@ struct LoadedBase {
     model: Model,
     path: PathBuf,
     format: ModelFormat,
+    allows_other_base: bool,
+    warning: Option<String>,
 }
 
 /// Keys and values of a conversation, so that the next turn computes only what is new. It belongs
@@ -42,16 +43,18 @@ pub struct ConversationCache {
     driver: Mutex<Option<Driver<()>>>,
 }
 
-/// Loads as [`Generator::load`] does, with the base that `load` returns.
+/// Loads as [`Generator::load`] does, with the base that `load` returns. With `allows_other_base`, it
+/// also takes adapters that were trained on another base.
 ///
 /// # Errors
 /// As that function, and those of `load`.
 pub fn load_generator_by(
     model_path: &Path,
     adapter_path: Option<&Path>,
+    allows_other_base: bool,
     load: impl FnOnce() -> Result<Model>,
 ) -> Result<Generator> {
-    Generator::load_by(model_path, adapter_path, load)
+    Generator::load_by(model_path, adapter_path, allows_other_base, load)
 }
 
 impl Generator {
@@ -60,19 +63,24 @@ impl Generator {
     /// # Errors
     /// [`crate::EngineError`] for any file that is missing or damaged, or that does not fit the model.
     pub fn load(model_path: &Path, adapter_path: Option<&Path>) -> Result<Self> {
-        Self::load_by(model_path, adapter_path, || Model::load_for_generation(model_path))
+        Self::load_by(model_path, adapter_path, false, || Model::load_for_generation(model_path))
     }
 
     /// Loads with `load`, after the files that are quicker to refuse.
     fn load_by(
         model_path: &Path,
         adapter_path: Option<&Path>,
+        allows_other_base: bool,
         load: impl FnOnce() -> Result<Model>,
     ) -> Result<Self> {
         let format = ModelFormat::resolve(model_path, None, None)?;
-        let adapter = adapter_path.map(adapter::load).transpose()?;
+        let adapter = adapter_path
+            .map(|it| adapter::load_for(model_path, it, allows_other_base))
+            .transpose()?;
         let model = load()?;
-        let base = LoadedBase { model, path: model_path.to_owned(), format };
+        let warning = head_warning(model_path, model.spec())?;
+        let base =
+            LoadedBase { model, path: model_path.to_owned(), format, allows_other_base, warning };
         Self::over(Arc::new(base), adapter.zip(adapter_path))
     }
 
@@ -82,19 +90,19 @@ impl Generator {
     /// # Errors
     /// As [`Self::load`].
     pub fn with_adapter(&self, adapter_path: Option<&Path>) -> Result<Self> {
-        let adapter = adapter_path.map(adapter::load).transpose()?;
+        let load = |folder| adapter::load_for(&self.base.path, folder, self.base.allows_other_base);
+        let adapter = adapter_path.map(load).transpose()?;
         Self::over(self.base.clone(), adapter.zip(adapter_path))
     }
 
     fn over(base: Arc<LoadedBase>, adapter: Option<(adapter::Adapter, &Path)>) -> Result<Self> {
         let model = &base.model;
         let (adapter, folder) = adapter.unzip();
-        let warning = weights_warning(&base.path, model.spec(), adapter.as_ref())?;
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let format = folder.map(|folder| base.format.of_adapter(folder)).transpose()?;
         let codec = TextCodec::of(format.unwrap_or_else(|| base.format.clone()), &spec)?;
-        Ok(Self { base, adapter, codec, spec, warning })
+        Ok(Self { base, adapter, codec, spec })
     }
 
     /// Returns the generator with what `request` replaces in its format.
@@ -112,11 +120,10 @@ impl Generator {
         AdaptedModel { model: &self.base.model, adapter: self.adapter.as_ref() }
     }
 
-    /// Returns a warning if answers may be wrong, for example because the adapter was trained on
-    /// another base model.
+    /// Returns a warning if the files of the base contradict each other.
     #[must_use]
     pub fn warning(&self) -> Option<&str> {
-        self.warning.as_deref()
+        self.base.warning.as_deref()
     }
 
     /// Returns the tokenizer with its chat template and stop tokens.

@@ -13,7 +13,7 @@ mod response;
 mod sample;
 
 pub use crate::decode::End;
-pub use adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend, weights_warning};
+pub use adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend};
 pub use codec::TextCodec;
 pub use generator::{ConversationCache, Generator};
 pub use response::Response;

@@ -26,6 +26,11 @@ const SAMPLES: usize = 16;
 /// 0.99 with 4-bit blocks. Different models of the same shape have a correlation of about 0.
 const CORRELATION_MIN: f64 = 0.9;
 
+/// Largest relative difference of a value in two float types: a step of bf16.
+const ROUNDING_MAX: f32 = 1.0 / 128.0;
+/// Largest absolute difference beside that: a step of the smallest values of f16.
+const UNDERFLOW_MAX: f32 = 1e-7;
+
 /// Fingerprint of the linear layers in the first, the middle and the last block. Full fine-tuning
 /// and merging change them. New tokens, another template or another split into files do not.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,11 +82,11 @@ impl ModelFingerprint {
     /// # Errors
     /// If a row cannot be read.
     pub fn may_match(&self, files: &WeightFiles) -> Result<bool> {
-        let (mut sample, mut one_type) = (Vec::new(), true);
+        let (mut sample, mut dtypes) = (Vec::new(), BTreeSet::new());
         for module in sampled_modules(files.spec()) {
             let (name, width) = (module.weight_name(), module.shape[1]);
             let Some(dtype) = files.float_dtype(&name) else { return Ok(true) };
-            one_type &= self.dtype == Some(dtype.to_string());
+            dtypes.insert(dtype.to_string());
             for at in positions(module.shape[0] * width) {
                 let row = files.read_rows(&name, at / width..at / width + 1)?;
                 sample.push(slices::view(&row)?[at % width]);
@@ -90,9 +95,9 @@ impl ModelFingerprint {
         // The stored sample has passed through JSON.
         let is_equal =
             sample.iter().zip(&self.sample).all(|(a, b)| (a - b).abs() <= 1e-6 * a.abs());
-        let may_differ = !one_type && !self.may_be_rescaled;
+        let dtype = dtypes.pop_first().filter(|_| dtypes.is_empty());
         Ok(sample.len() == self.sample.len()
-            && (is_equal || may_differ && correlation(&self.sample, &sample) >= CORRELATION_MIN))
+            && (is_equal || self.has_copy(dtype.as_deref(), &sample)))
     }
 
     /// Returns whether both have the very same values, without the tolerance of [`Self::matches`].
@@ -101,21 +106,49 @@ impl ModelFingerprint {
         self.hash == other.hash
     }
 
-    /// Returns whether both are the same model. If they have the same dtype, their values must be
-    /// equal. Otherwise their samples must correlate, because conversion rounds the values. A
-    /// quantised fine-tuned model can therefore not be distinguished from its quantised base. A model in
-    /// AWQ, or in 4-bit integers of compressed-tensors, matches only its own values.
+    /// Returns whether both are the same model. In one float type their values must be equal, and in two
+    /// equal up to rounding. If one is quantised, their samples must correlate, so a quantised
+    /// fine-tuned model cannot be distinguished from its base. A model in AWQ, or in 4-bit integers
+    /// of compressed-tensors, matches only its own values.
     #[must_use]
     pub fn matches(&self, other: &Self) -> bool {
-        if self.is_identical(other) {
-            return true;
-        }
-        if self.may_be_rescaled || other.may_be_rescaled || self.sample.len() != other.sample.len()
-        {
+        self.is_identical(other)
+            || !other.may_be_rescaled && self.has_copy(other.dtype.as_deref(), &other.sample)
+    }
+
+    /// Returns whether `sample` is of this model after a conversion to `dtype`.
+    fn has_copy(&self, dtype: Option<&str>, sample: &[f32]) -> bool {
+        if self.may_be_rescaled || self.sample.len() != sample.len() {
             return false;
         }
-        let one_type = self.dtype.is_some() && self.dtype == other.dtype;
-        !one_type && correlation(&self.sample, &other.sample) >= CORRELATION_MIN
+        let Some((own, other)) = self.dtype.as_deref().zip(dtype) else {
+            return correlation(&self.sample, sample) >= CORRELATION_MIN;
+        };
+        let is_rounded = |(a, b): (&f32, &f32)| {
+            (a - b).abs() <= ROUNDING_MAX * a.abs().max(b.abs()) + UNDERFLOW_MAX
+        };
+        own != other && self.sample.iter().zip(sample).all(is_rounded)
+    }
+
+    /// Returns whether `change` explains most of the difference from this model to `other`, which has the
+    /// configuration `spec`. `change` gives the change of an element of a module's weight. The errors of a
+    /// quantisation have no such direction.
+    pub(crate) fn differs_by(
+        &self,
+        other: &Self,
+        spec: &ModelSpec,
+        change: impl Fn(&ModuleSpec, usize) -> Result<f64>,
+    ) -> Result<bool> {
+        let mut pairs = self.sample.iter().zip(&other.sample);
+        let (mut whole, mut unexplained) = (0.0, 0.0);
+        for module in sampled_modules(spec) {
+            for (at, (old, new)) in positions(module.shape.iter().product()).zip(pairs.by_ref()) {
+                let difference = f64::from(*new) - f64::from(*old);
+                whole += difference.powi(2);
+                unexplained += (difference - change(&module, at)?).powi(2);
+            }
+        }
+        Ok(4.0 * unexplained < whole)
     }
 }
 

@@ -49,7 +49,7 @@ fn smollm2_gives_the_logits_of_transformers() {
 #[ignore = "needs scripts/fetch-smollm2"]
 fn the_model_answers_as_in_transformers() {
     let path = smollm2();
-    let generator = load_generator_by(&path, None, || Model::load(&path)).unwrap();
+    let generator = load_generator_by(&path, None, false, || Model::load(&path)).unwrap();
     assert_eq!(generator.stop_ids(), [2]);
     let mut told = String::new();
     let question = Question::Chat(Conversation::question("What is the capital of France?"));

@@ -59,12 +59,11 @@ impl Loader {
     pub(super) fn read(&mut self, folder: &Path) -> Result<Unplaced, ApiError> {
         let stamp = Stamp::of(folder).map_err(refusal)?;
         let adapter = adapter::load(folder).map_err(refusal)?;
-        if let Some(trained_on) = adapter.base()
-            && !self.is_base(trained_on).map_err(ApiError::internal)?
-        {
-            return Err(ApiError::invalid_adapter(
-                "it was trained on another base; start a server of that model",
-            ));
+        let other = adapter.other_base(&self.model_path, &mut self.fingerprint);
+        if let Some(why) = other.map_err(ApiError::internal)? {
+            return Err(ApiError::invalid_adapter(format!(
+                "it was trained on another base: {why}; start a server of its own base"
+            )));
         }
         let bytes = ResidentAdapter::bytes_of(&self.model, &adapter);
         Ok(Unplaced { adapter, bytes, stamp })
@@ -88,14 +87,6 @@ impl Loader {
             return Err(ApiError::unavailable("its files changed while it was loaded; try again"));
         }
         Ok((adapter, codec))
-    }
-
-    fn is_base(&mut self, other: &ModelFingerprint) -> Result<bool, EngineError> {
-        let own = &mut self.fingerprint;
-        if own.is_none() {
-            *own = Some(ModelFingerprint::of(&self.model_path)?);
-        }
-        Ok(own.as_ref().is_some_and(|own| own.matches(other)))
     }
 
     fn codec(&mut self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {

@@ -8,8 +8,8 @@ use fleetune_compute::ops::Backend;
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_model::decode::driver::Allocation;
 use fleetune_model::decode::{Request, ResidentAdapter};
-use fleetune_model::generate::{Response, TextCodec, weights_warning};
-use fleetune_model::{Model, ModelFingerprint, adapter};
+use fleetune_model::generate::{Response, TextCodec};
+use fleetune_model::{Model, ModelFingerprint, adapter, head_warning};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
@@ -102,7 +102,9 @@ fn load(
 ) -> Result<(Model, Option<Arc<ResidentAdapter>>)> {
     let how =
         Some(order.recipe.quantization).filter(|it| !matches!(it, Quantization::AsStored { .. }));
-    let adapter = order.init_adapter.as_deref().map(adapter::load).transpose()?;
+    let allows_other_base = order.recipe.keys().allows_other_base();
+    let read = |folder| adapter::load_for(&order.model, folder, allows_other_base);
+    let adapter = order.init_adapter.as_deref().map(read).transpose()?;
     let mut level = StreamingLevel::default();
     if order.recipe.keys().layer_offloading == Some(true) {
         let spec = fleetune_model::spec_of(&order.model)?;
@@ -115,7 +117,7 @@ fn load(
         }
     }
     let model = load_for_answers(&order.model, how, ops, &level)?;
-    if let Some(text) = weights_warning(&order.model, model.spec(), adapter.as_ref())? {
+    if let Some(text) = head_warning(&order.model, model.spec())? {
         observer.notice(Notice::warning(text));
     }
     let adapter = adapter.map(|it| ResidentAdapter::new(&model, it).map(Arc::new)).transpose()?;

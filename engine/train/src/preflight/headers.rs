@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_model::adapter::{self, Adapter};
+use fleetune_model::adapter::{self, Adapter, require_own_base};
 use fleetune_model::{WeightFiles, WholeRewardModel, refuse_classifier, spec_of};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder};
@@ -63,12 +63,16 @@ impl Base<'_> {
         &self,
         adapter: Option<&Path>,
         how: Quantization,
+        allows_other_base: bool,
     ) -> Result<ModelSpec> {
         let Some(folder) = adapter else { return Ok(self.spec.clone()) };
         let mut adapter = self.load(folder)?;
         let fitted = self.expand_token_rows(&mut adapter).and_then(|()| adapter.fit(&self.spec));
         let spec = fitted.map_err(|error| error.at(folder.display()))?;
         self.check_precision(&adapter, how, false)?;
+        if !allows_other_base {
+            require_own_base(self.base_mismatch(&adapter)?)?;
+        }
         Ok(spec)
     }
 

@@ -22,6 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_data::ModelFormat;
+use fleetune_model::adapter::require_own_base;
 use fleetune_model::{stop_tokens_of, write_stop_tokens};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
@@ -35,10 +36,10 @@ use self::outline::Outline;
 use self::rows::RowChecks;
 pub use self::training::Checked;
 use self::training::UntrainedEnds;
+use crate::Result;
 use crate::adapter_source::AdapterSource;
 use crate::encoder_scorer::EncoderScorer;
 use crate::tasks::{Candidate, EvalOptions};
-use crate::{EngineError, Result};
 
 /// Checker of orders. It remembers files by their paths, so they must not change while it lives.
 #[derive(Default)]
@@ -97,7 +98,8 @@ impl Preflight {
     ) -> Result<Vec<Notice>> {
         let base = self.headers.base(&order.model, false)?;
         let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
-        let spec = base.answering_with(order.adapter.as_deref(), how)?;
+        let spec =
+            base.answering_with(order.adapter.as_deref(), how, options.allows_other_base())?;
         EncoderScorer::all(options.all_scorers(), &options.encoders)?;
         base.check_reward_models(&options.reward_models, options.recipe.as_ref(), how)?;
         let format = self.rows.format_of(&order.model)?;
@@ -132,20 +134,10 @@ impl Preflight {
         let fitted =
             base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit_for_merge(&base.spec));
         let (mut spec, score) = fitted.map_err(|error| error.at(order.adapter.display()))?;
-        require_own_base(order, base.base_mismatch(&adapter)?.as_deref())?;
+        if !order.other_base {
+            require_own_base(base.base_mismatch(&adapter)?)?;
+        }
         spec.tie_word_embeddings &= !adapter.changes_tables();
         Ok((spec, score.is_some()))
     }
-}
-
-/// Refuses a merge whose adapter has a `mismatch` with its base, unless the order allows it.
-///
-/// # Errors
-/// [`EngineError::input`] with the remedy.
-pub fn require_own_base(order: &MergeOrder, mismatch: Option<&str>) -> Result<()> {
-    mismatch.filter(|_| !order.other_base).map_or(Ok(()), |why| {
-        Err(EngineError::input(format!(
-            "{why}; merge it into its own base, or allow another one (--allow-other-base)"
-        )))
-    })
 }

@@ -132,7 +132,9 @@ pub(super) fn check(
     let resumed = resumed(order, &mut notes)?;
     let trains = order.recipe.kind().trains();
     let answering = if trains { None } else { order.init_adapter.as_deref() };
-    let vocab_size = base.answering_with(answering, order.recipe.quantization)?.vocab_size;
+    let (how, allows_other_base) =
+        (order.recipe.quantization, order.recipe.keys().allows_other_base());
+    let vocab_size = base.answering_with(answering, how, allows_other_base)?.vocab_size;
     let spec = &ModelSpec { vocab_size, ..base.spec.clone() };
     let earlier = resumed.as_ref().map(|(_, state)| state);
     let recipe = &fitted_recipe(order, spec, earlier, &mut notes)?;

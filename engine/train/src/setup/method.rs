@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_model::adapter::Adapter;
+use fleetune_model::adapter::{Adapter, require_own_base};
 use fleetune_model::train_tower::{adapted_parts, has_idle_tensors};
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
 use fleetune_shared::peft::UnmatchedName;
@@ -70,8 +70,8 @@ pub(crate) fn plan(
         return Ok(None);
     }
     let (adapter, score) = adapter(order, recipe, base, observer)?;
-    if let Some(why) = base.base_mismatch(&adapter)? {
-        observer.notice(Notice::warning(why));
+    if order.init_adapter.is_some() && !recipe.keys().allows_other_base() {
+        require_own_base(base.base_mismatch(&adapter)?)?;
     }
     let mut config = AdapterConfig {
         base_model_name_or_path: Some(recipe.model.clone()),

@@ -56,7 +56,9 @@ fn logit_error(model: &str, format: &str) -> f64 {
 /// Returns the largest relative differences of the loss and the gradient norm in ten steps.
 fn step_errors(model: &str, format: &str) -> (f64, f64) {
     let folder = folder(model, format);
-    let Reference::<Point> { rows, recipe, steps } = Reference::read(&folder, "lora");
+    let Reference::<Point> { rows, mut recipe, steps } = Reference::read(&folder, "lora");
+    // PEFT began all formats from one adapter.
+    recipe["allow_other_base"] = true.into();
     let mut scenario = Scenario::new(&folder.join("model"), &folder.join(rows), recipe);
     scenario.order.init_adapter = Some(fixture(&format!("quantised/{model}.init")));
     furthest(&scenario.steps(), &steps)

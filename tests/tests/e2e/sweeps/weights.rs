@@ -91,6 +91,8 @@ fn an_adapter_finds_its_base_and_refuses_another() {
     copy_folder(&fixture("models/tiny-llama"), &folder.join("mine"));
     assert_eq!(loss(&lab, "pulled"), expected);
     lab.json("merge job:1 --out merged");
+    lab.run("generate pulled --base merged Hi", 1, "would apply it twice");
+    lab.json("generate pulled --base merged --allow-other-base --max-new-tokens 1 Hi");
     let rows = demo_asset("data.jsonl");
     let more =
         json!({"init_adapter": "job:1", "dataset_name": rows, "max_steps": 1, "max_length": 64});

@@ -16,7 +16,7 @@ use super::image_file::read_image;
 use super::storage::{BaseStorage, LocalRun, results_among};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
+use crate::commands::options::model::{BASE_HELP, MODEL_HELP, OTHER_BASE_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::options::tools::ToolArgs;
@@ -46,6 +46,8 @@ pub(crate) struct Chat {
     named: Option<PathBuf>,
     #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
+    #[arg(long, help = OTHER_BASE_HELP, conflicts_with = "fleet")]
+    allow_other_base: bool,
     // The roles of MODEL and `--base`, which `run` assigns.
     #[arg(skip)]
     model: Option<PathBuf>,
@@ -160,7 +162,8 @@ impl Chat {
         let source = if self.fleet {
             Source::Fleet(self.fleet_base(context, &adapters)?)
         } else {
-            Source::Local(self.storage(context, &mut adapters)?)
+            let storage = self.storage(context, &mut adapters)?;
+            Source::Local { storage, allows_other_base: self.allow_other_base }
         };
         let mut format = self.format.prompting();
         // A system message is a turn, which /system replaces. An empty one removes the model's own.

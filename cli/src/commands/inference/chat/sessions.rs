@@ -18,7 +18,10 @@ use crate::recipe::adapter_path;
 
 /// Place from which the base is loaded.
 pub(super) enum Source {
-    Local(BaseStorage),
+    Local {
+        storage: BaseStorage,
+        allows_other_base: bool,
+    },
     /// Its name in the fleet, if the command line tells it.
     Fleet(Option<String>),
 }
@@ -26,7 +29,7 @@ pub(super) enum Source {
 impl Source {
     fn explained(&self, failure: Failure) -> Failure {
         match self {
-            Self::Local(storage) => storage.explained(failure),
+            Self::Local { storage, .. } => storage.explained(failure),
             Self::Fleet(_) => failure,
         }
     }
@@ -45,7 +48,7 @@ impl Session {
     /// Finds an adapter. An empty name stands for the base.
     fn new(context: &Context, source: &Source, adapter: &str) -> Result<Self, Failure> {
         let name = if adapter.is_empty() { BASE } else { adapter };
-        let is_local = matches!(source, Source::Local(_)) && name != BASE;
+        let is_local = matches!(source, Source::Local { .. }) && name != BASE;
         let folder = is_local.then(|| adapter_path(context, name.as_ref())).transpose()?;
         Ok(Self { name: name.into(), folder, messages: Vec::new() })
     }
@@ -106,9 +109,9 @@ impl Sessions {
             Ok(Models { speakers: speakers.collect::<Result<_, _>>()?, base })
         };
         match &mut self.source {
-            Source::Local(storage) => {
-                storage.try_each(|it| with_speakers(Base::Local(Box::new(it.generator(None)?))))
-            }
+            Source::Local { storage, allows_other_base } => storage.try_each(|it| {
+                with_speakers(Base::Local(Box::new(it.generator(None, *allows_other_base)?)))
+            }),
             Source::Fleet(name) => with_speakers(Base::Fleet(name.clone())),
         }
     }
@@ -167,7 +170,7 @@ impl Sessions {
                     self.sessions[index].messages = history(asked, episode);
                     return Ok(());
                 }
-                (Err(failure), Source::Local(storage)) if !printer.has_text() => {
+                (Err(failure), Source::Local { storage, .. }) if !printer.has_text() => {
                     storage.recover(failure)?;
                     self.models = None;
                 }

@@ -245,6 +245,7 @@ impl Generate {
             ("task", json!("generate")),
             ("model_name_or_path", json!(model)),
             ("init_adapter", json!(adapter)),
+            ("allow_other_base", json!(self.allow_other_base.then_some(true))),
             ("dataset_name", json!(rows.data)),
             ("system_prompt", json!(prompting.system_prompt)),
             ("prompt_style", json!(prompting.style)),

@@ -50,7 +50,7 @@ impl Upload {
         if let Some(folder) = &adapter {
             let loaded = fleetune_model::adapter::load(folder)?;
             if fleetune_model::has_weights(&model.path)?
-                && let Some(why) = loaded.base_mismatch_warning(&model.path)?
+                && let Some(why) = loaded.base_mismatch(&model.path)?
             {
                 return Err(
                     Failure::new("input", why).hint("name the adapter's own base with --base")

@@ -34,8 +34,8 @@ Placement: `name`, `priority`, `notify`, `gpu`, `min_compute_capability`, `label
 
 Base: `dtype`, `compute_dtype`, `load_in_4bit`, `load_in_8bit`, `bnb_4bit_*`.
 
-Adapter: `init_adapter`, `r`, `lora_alpha`, `use_rslora`, `target_modules`, `exclude_modules`, \
-`target_parameters`, `layers_to_transform`, `rank_pattern`, `alpha_pattern`, `seed`.
+Adapter: `init_adapter`, `allow_other_base`, `r`, `lora_alpha`, `use_rslora`, `target_modules`, \
+`exclude_modules`, `target_parameters`, `layers_to_transform`, `rank_pattern`, `alpha_pattern`, `seed`.
 
 Images: `use_images`, `image_min_pixels`, `image_max_pixels`, `max_soft_tokens`, \
 `do_image_splitting`, `freeze_vision_tower`, `freeze_multi_modal_projector`.

@@ -107,8 +107,11 @@ pub(super) async fn plan(
                 return Box::pin(planner.merge_or_evaluations(context)).await;
             };
             args.apply(&mut disk.file);
+            let allows_other_base = disk.file.allows_other_base();
             let (work, result) = Box::pin(planner.training(context, disk)).await?;
-            planner.warn_of_other_base(&result.base)?;
+            if !allows_other_base {
+                planner.refuse_other_base(&result.base)?;
+            }
             Ok(vec![planner.work(None, work, result)])
         };
         let (all, mut templates) = (Box::pin(work).await, Vec::new());
@@ -310,16 +313,18 @@ impl<'a> Planner<'a, '_> {
         Ok((work, result))
     }
 
-    /// Warns if the stage continues the adapter of one that does not train on `base`.
-    fn warn_of_other_base(&self, base: &Base) -> Result<(), Failure> {
+    /// Refuses a stage that continues the adapter of one that does not train on `base`.
+    fn refuse_other_base(&self, base: &Base) -> Result<(), Failure> {
         if let Some(parent) = self.provider(InputRole::Adapter).map(|at| &self.earlier[at as usize])
             && parent.result.base.differs_from(base)?
         {
-            self.warn(&format!(
+            let why = format!(
                 "`init_adapter: {}` is trained on another base; a model that already has this \
-                 adapter merged in would apply it twice, so remove `init_adapter` or name the \
-                 adapter's base",
+                 adapter merged in would apply it twice",
                 parent.spec.result_name()
+            );
+            return Err(Failure::new("input", why).hint(
+                "remove `init_adapter`, name the adapter's base, or set `allow_other_base: true`",
             ));
         }
         Ok(())

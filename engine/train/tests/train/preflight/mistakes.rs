@@ -184,6 +184,26 @@ fn reward_models_and_merges_need_their_own_base() {
 }
 
 #[test]
+fn new_work_takes_an_adapter_of_another_base_only_if_asked() {
+    let (files, mut preflight) = (Files::new(), Preflight::default());
+    let (adapter, other) = (files.trained(&json!({})), files.trained(&json!({"use_peft": false})));
+    let crossed = json!({"model_name_or_path": other, "init_adapter": adapter});
+    files.refuses(&crossed, "`allow_other_base: true`");
+    for keys in [json!({"allow_other_base": true}), json!({"defaults_edition": 1})] {
+        files.notes(&with(crossed.clone(), &keys));
+        files.trained(&with(crossed.clone(), &keys));
+    }
+
+    let order = files.evaluation(other, Some(adapter), "questions");
+    let mut options = EvalOptions::default();
+    assert_refused(preflight.check_evaluation(&order, &options), "--allow-other-base");
+    assert_refused(evaluate(&order, &mut Watch::default()), "--allow-other-base");
+    options.allow_other_base = true;
+    preflight.check_evaluation(&order, &options).unwrap();
+    Candidate::read_all(&order, &options, std::slice::from_ref(&order.adapter)).unwrap();
+}
+
+#[test]
 fn evaluations_are_refused_before_they_generate() {
     let (files, mut preflight, mut options) =
         (Files::new(), Preflight::default(), EvalOptions::default());
