@@ -97,22 +97,13 @@ pub struct NameQuery {
     pub user: Option<String>,
 }
 
-impl NameQuery {
-    /// Returns whether `other` is the name with the number that a taken name gets.
-    #[must_use]
-    pub fn is_repeated_by(&self, other: &str) -> bool {
-        let parts = other.rsplit_once('-');
-        parts.is_some_and(|(start, end)| start == self.name && end.parse::<u64>().is_ok())
-    }
-}
-
 /// Group that a [`NameQuery`] means.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundName {
-    /// Its name.
+    /// Name under which it is stored.
     pub name: String,
-    /// Newest group that was submitted later under the same name.
-    pub newer: Option<String>,
+    /// Name that means the group which was submitted before it under the same name.
+    pub earlier: Option<String>,
 }
 
 /// Request for the caller's last job.

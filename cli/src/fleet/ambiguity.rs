@@ -20,12 +20,12 @@ pub(crate) enum TypedName<'a> {
 impl TypedName<'_> {
     /// Returns the name if it has several meanings.
     pub(crate) async fn if_ambiguous(&self, client: &Client) -> Result<Option<String>, Failure> {
-        let found = match self {
+        let (name, found) = match self {
             Self::Job(selector) => return ambiguous_job(client, selector).await,
-            Self::Sweep(name) => find_sweep(client, name).await?,
-            Self::Pipeline(name) => group_or_name(client, GroupKind::Pipeline, name).await?,
+            Self::Sweep(name) => (name, find_sweep(client, name).await?),
+            Self::Pipeline(name) => (name, group_or_name(client, GroupKind::Pipeline, name).await?),
         };
-        Ok(found.newer.map(|_| found.name))
+        Ok(found.earlier.map(|_| (*name).to_owned()))
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) enum Meaning {
 pub(super) enum Extent {
     /// The newest job of a name, or the best trial of a sweep.
     One,
-    /// All jobs or trials, for a comparison. Its own warnings name a repeat of its sweep.
+    /// All jobs or trials, for a comparison.
     Compared,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn choice_note(
         (Meaning::Last { job, best: Some(best) }, _) if best != job => {
             others.push(format!("the best trial of its sweep is `job:{best}{weights}`"));
         }
-        (Meaning::Sweep { found, .. }, Extent::One) => {
+        (Meaning::Sweep { found, .. }, _) => {
             others.extend(repeat(GroupKind::Sweep, found, &weights));
         }
         _ => {}
@@ -90,7 +90,6 @@ pub(super) fn choice_note(
             Meaning::Sweep { owner: Some(_), .. } => {}
             Meaning::Sweep { found, .. } => {
                 others.push(format!("{age} sweep of that name is `sweep:{}{weights}`", found.name));
-                others.extend(repeat(GroupKind::Sweep, found, &weights));
             }
         }
     }
@@ -99,30 +98,31 @@ pub(super) fn choice_note(
 }
 
 /// Returns the same line for a command that takes only sweeps, or only pipelines.
-pub(super) fn group_note(kind: GroupKind, found: &FoundName) -> Option<String> {
+pub(super) fn group_note(kind: GroupKind, typed: &str, found: &FoundName) -> Option<String> {
     let repeat = repeat(kind, found, "")?;
-    Some(format!("`{}` means the first {}; {repeat}", found.name, kind.as_str()))
+    Some(format!("`{typed}` means {} `{}`; {repeat}", kind.as_str(), found.name))
 }
 
-/// Names the newest group that was submitted under the name of `found`.
+/// Names the group that was submitted before `found` under the same name.
 fn repeat(kind: GroupKind, found: &FoundName, weights: &str) -> Option<String> {
-    let newer = found.newer.as_ref()?;
+    let earlier = found.earlier.as_ref()?;
     // Without its prefix, `tone-2` is also the second trial of `tone`.
     let prefix = if kind == GroupKind::Sweep { "sweep:" } else { "" };
-    Some(format!("the newest {} of that name is `{prefix}{newer}{weights}`", kind.as_str()))
+    Some(format!("the previous {} of that name is `{prefix}{earlier}{weights}`", kind.as_str()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(newer: Option<&str>) -> FoundName {
-        FoundName { name: "s".into(), newer: newer.map(str::to_owned) }
+    fn found(earlier: Option<&str>) -> FoundName {
+        let name = if earlier.is_some() { "s-3" } else { "s" };
+        FoundName { name: name.into(), earlier: earlier.map(str::to_owned) }
     }
 
-    fn sweep(newer: Option<&str>, owner: Option<&str>) -> Meaning {
+    fn sweep(earlier: Option<&str>, owner: Option<&str>) -> Meaning {
         let owner = owner.map(str::to_owned);
-        Meaning::Sweep { found: found(newer), best: Some(JobId(4)), owner, submitted_ms: 1 }
+        Meaning::Sweep { found: found(earlier), best: Some(JobId(4)), owner, submitted_ms: 1 }
     }
 
     fn named(earlier: Option<u64>) -> Meaning {
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(note("s", &[sweep(None, None)]), None);
         assert_eq!(note("last", &[last(None)]), None);
         assert_eq!(note("last", &[last(Some(9))]), None);
-        assert_eq!(group_note(GroupKind::Sweep, &found(None)), None);
+        assert_eq!(group_note(GroupKind::Sweep, "s", &found(None)), None);
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(
             note("s", &[named(Some(29)), sweep(Some("s-2"), None)]).unwrap(),
             "`s` means job 30; the previous job of that name is `job:29`; an older sweep of that \
-             name is `sweep:s`; the newest sweep of that name is `sweep:s-2`"
+             name is `sweep:s-3`"
         );
     }
 
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(note("s", &[named(None), sweep(None, Some("bob"))]), None);
         assert_eq!(
             note("s", &[sweep(Some("s-2"), Some("bob"))]).unwrap(),
-            "`s` means job 4, the best of sweep `s` of `bob`; the newest sweep of that name is \
+            "`s` means job 4, the best of sweep `s-3` of `bob`; the previous sweep of that name is \
              `sweep:s-2`"
         );
     }
@@ -185,15 +185,16 @@ mod tests {
         assert_eq!(compared(&[named(Some(29))]), None);
         assert_eq!(
             compared(&[sweep(Some("s-2"), None), named(None)]).unwrap(),
-            "`s` means sweep `s`; a newer job of that name is `job:30`"
+            "`s` means sweep `s-3`; the previous sweep of that name is `sweep:s-2`; a newer job of \
+             that name is `job:30`"
         );
     }
 
     #[test]
     fn a_repeated_pipeline_has_no_prefix() {
         assert_eq!(
-            group_note(GroupKind::Pipeline, &found(Some("s-3"))).unwrap(),
-            "`s` means the first pipeline; the newest pipeline of that name is `s-3`"
+            group_note(GroupKind::Pipeline, "s", &found(Some("s-2"))).unwrap(),
+            "`s` means pipeline `s-3`; the previous pipeline of that name is `s-2`"
         );
     }
 }

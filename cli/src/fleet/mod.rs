@@ -69,7 +69,7 @@ pub(crate) use selector::Selector;
 pub(crate) use submission::{
     FurtherStages, Started, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
-pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
+pub(crate) use sweep_name::{pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name};
 pub(crate) use user::{fleet_user, is_foreign};
 
 pub(crate) use fleetune_loopback::own_user;

@@ -82,7 +82,7 @@ pub(super) async fn group_or_name(
     name: &str,
 ) -> Result<FoundName, Failure> {
     let found = find_group(client, kind, name).await?;
-    Ok(found.unwrap_or_else(|| FoundName { name: name.to_owned(), newer: None }))
+    Ok(found.unwrap_or_else(|| FoundName { name: name.to_owned(), earlier: None }))
 }
 
 /// Prints a note about a choice to stderr in every output mode, since a script's user must see it

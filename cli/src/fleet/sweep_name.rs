@@ -10,7 +10,7 @@ use super::resolver::{find_group, group_or_name, tell};
 use crate::Failure;
 
 /// Returns the sweep that a user means, with or without `sweep:`. An unknown name is kept.
-pub(crate) async fn find_sweep(client: &Client, name: &str) -> Result<FoundName, Failure> {
+pub(super) async fn find_sweep(client: &Client, name: &str) -> Result<FoundName, Failure> {
     let kind = GroupKind::Sweep;
     if let Some(found) = find_group(client, kind, name).await? {
         return Ok(found);
@@ -18,13 +18,13 @@ pub(crate) async fn find_sweep(client: &Client, name: &str) -> Result<FoundName,
     let reference = name.parse::<JobRef>();
     match reference.as_ref().map(|it| (it.target(), it.weights())) {
         Ok((JobLookup::Sweep(rest), None)) => group_or_name(client, kind, rest).await,
-        _ => Ok(FoundName { name: name.to_owned(), newer: None }),
+        _ => Ok(FoundName { name: name.to_owned(), earlier: None }),
     }
 }
 
-/// Returns the name that [`find_sweep`] finds, and points out a later sweep of that name.
+/// Returns the name that [`find_sweep`] finds, and points out an earlier sweep of that name.
 pub(crate) async fn sweep_name(client: &Client, name: &str) -> Result<String, Failure> {
-    Ok(announced(GroupKind::Sweep, find_sweep(client, name).await?))
+    Ok(announced(GroupKind::Sweep, name, find_sweep(client, name).await?))
 }
 
 /// As [`sweep_name`], with the sweep's jobs, oldest first. Refuses an unknown sweep.
@@ -33,24 +33,33 @@ pub(crate) async fn sweep_jobs(
     name: &str,
 ) -> Result<(String, Vec<JobSummary>), Failure> {
     let name = sweep_name(client, name).await?;
-    let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-    let mut jobs = client.jobs(filter).await?.jobs;
-    // A sweep that a client submitted as a list of jobs is only a name on them.
-    if jobs.is_empty() {
-        client.sweep_with(&name, Importances::Omitted).await?;
-    }
-    jobs.reverse();
+    let jobs = stored_sweep_jobs(client, &name).await?;
     Ok((name, jobs))
 }
 
-/// Returns the name of the pipeline that a user means, and points out a later one of that name.
-pub(crate) async fn pipeline_name(client: &Client, name: &str) -> Result<String, Failure> {
-    let kind = GroupKind::Pipeline;
-    Ok(announced(kind, group_or_name(client, kind, name).await?))
+/// Returns the jobs of the sweep that is stored under a name, oldest first. Refuses an unknown sweep.
+pub(crate) async fn stored_sweep_jobs(
+    client: &Client,
+    name: &str,
+) -> Result<Vec<JobSummary>, Failure> {
+    let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
+    let mut jobs = client.jobs(filter).await?.jobs;
+    // A sweep that a client submitted as a list of jobs is only a name on them.
+    if jobs.is_empty() {
+        client.sweep_with(name, Importances::Omitted).await?;
+    }
+    jobs.reverse();
+    Ok(jobs)
 }
 
-fn announced(kind: GroupKind, found: FoundName) -> String {
-    if let Some(note) = group_note(kind, &found) {
+/// Returns the name of the pipeline that a user means, and points out an earlier one of that name.
+pub(crate) async fn pipeline_name(client: &Client, name: &str) -> Result<String, Failure> {
+    let kind = GroupKind::Pipeline;
+    Ok(announced(kind, name, group_or_name(client, kind, name).await?))
+}
+
+fn announced(kind: GroupKind, typed: &str, found: FoundName) -> String {
+    if let Some(note) = group_note(kind, typed, &found) {
         tell(&note);
     }
     found.name

@@ -53,22 +53,16 @@ pub fn sweeps_ended_since(state: &State, since_ms: u64) -> impl Iterator<Item = 
     state.groups(GroupKind::Sweep).ended_since(since_ms).filter_map(|name| state.sweep(name))
 }
 
-/// Returns the group with a name, or else the reader's newest for `last`.
+/// Returns the newest group of a name, or else the reader's newest for `last`.
 #[must_use]
 pub fn find(state: &State, reader: &dyn Reader, query: &NameQuery) -> Option<FoundName> {
-    let index = state.groups(query.kind);
-    if let Some(submitted_ms) = index.submitted_ms(&query.name) {
-        let repeats = index.starting_with(format!("{}-", query.name));
-        let newest = repeats.filter(|(_, name)| query.is_repeated_by(name)).max();
-        let newer = newest.filter(|(newest_ms, _)| *newest_ms >= submitted_ms);
-        let newer = newer.map(|(_, name)| name.to_owned());
-        return Some(FoundName { name: query.name.clone(), newer });
+    let user = reader.name().or(query.user.as_deref());
+    let named = state.named_group(query.kind, &query.name, user);
+    if named.is_some() || query.name != JobRef::LAST {
+        return named;
     }
-    if query.name != JobRef::LAST {
-        return None;
-    }
-    let name = index.newest_of(reader.name().or(query.user.as_deref())).next()?;
-    Some(FoundName { name: name.to_owned(), newer: None })
+    let name = state.groups(query.kind).newest_of(user).next()?;
+    Some(FoundName { name: name.to_owned(), earlier: None })
 }
 
 /// Returns the newest job of the reader's last submission.

@@ -13,7 +13,7 @@ use fleetune_scheduler::groups;
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::view::JobView;
-use fleetune_shared::view_query::{GroupKind, Importances, NameQuery};
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{BlobHash, JobId};
 
 use super::views::Views;
@@ -138,8 +138,7 @@ pub(crate) fn incomparable(views: &Views<'_>, ids: [JobId; 2]) -> Vec<String> {
     evaluation_warnings(&by_id, JobEvaluation::rows_name)
 }
 
-/// Returns the requested jobs, and warnings about sweeps that lost trials or whose name a later one
-/// asked for too.
+/// Returns the requested jobs, and warnings about sweeps that lost trials.
 fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<String>), Error> {
     let (mut ids, mut warnings) = (BTreeSet::from_iter(request.jobs.iter().copied()), Vec::new());
     let state = views.state();
@@ -150,12 +149,6 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
         }
         ids.extend(trials.into_iter().filter(|id| !groups::is_replaced_trial(state, *id)));
         warnings.extend(views.sweep(name, Importances::Omitted)?.losses.warnings(name));
-        let query = NameQuery { kind: GroupKind::Sweep, name: name.clone(), user: None };
-        if let Some(newest) = groups::find(state, views.caller, &query).and_then(|it| it.newer) {
-            warnings.push(format!(
-                "`{name}` is the first sweep of that name; the newest is `sweep:{newest}`"
-            ));
-        }
     }
     if ids.len() > JOBS_MAX {
         let message = format!("{} jobs to compare, expected at most {JOBS_MAX}", ids.len());

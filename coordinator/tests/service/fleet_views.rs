@@ -82,10 +82,10 @@ async fn names_lists_and_the_overview_follow_the_work() {
     }
     let find = async |query: NameQuery| {
         let found = Box::pin(client.find_name(&query)).await.unwrap();
-        found.map(|it| (it.name, it.newer))
+        found.map(|it| (it.name, it.earlier))
     };
     let last_of = |user: &str| NameQuery { user: Some(user.into()), ..named("last") };
-    assert_eq!(find(named("a")).await, Some(("a".into(), Some("a-2".into()))));
+    assert_eq!(find(named("a")).await, Some(("a".into(), None)), "`a-2` has its own name");
     assert_eq!(find(named("b")).await, None);
     assert_eq!(find(last_of("ann")).await, Some(("a-x".into(), None)));
     assert_eq!(find(last_of("bob")).await, None);

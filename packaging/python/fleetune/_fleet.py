@@ -73,7 +73,7 @@ class Fleet:
 
     def sweep(self, name: str) -> Sweep:
         """Returns an existing sweep by its name, or your newest for `last`."""
-        return Sweep(Sweep(name, self._program).show()["name"], self._program)
+        return Sweep(self._program.value(["sweep", "show", "--", name])["name"], self._program)
 
     def jobs(
         self,
@@ -135,7 +135,7 @@ class Fleet:
         if isinstance(jobs, str):
             raise TypeError("expected a list of jobs, or a sweep; `Fleet.sweep` finds one by its name")
         if isinstance(jobs, Sweep):
-            chosen = options(sweep=jobs.name)
+            chosen = options(sweep=jobs._reference)
         else:
             chosen = ["--", *(str(job.id if isinstance(job, Job) else job) for job in jobs)]
         return comparison_rows(self._program.value(["compare", *options(metric=metric), *chosen]))

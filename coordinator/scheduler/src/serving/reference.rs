@@ -69,7 +69,7 @@ pub(crate) fn named_jobs<'a>(state: &'a State, reader: &dyn Reader, name: &str) 
     jobs
 }
 
-/// Returns the sweep with a name, or else the reader's newest for `last`.
+/// Returns the newest sweep of a name, or else the reader's newest for `last`.
 pub(crate) fn named_sweep<'a>(
     state: &'a State,
     reader: &dyn Reader,
@@ -77,7 +77,8 @@ pub(crate) fn named_sweep<'a>(
 ) -> Option<&'a Sweep> {
     let newest =
         || state.groups(GroupKind::Sweep).newest_of(reader.name()).find_map(|it| state.sweep(it));
-    state.sweep(name).or_else(|| (name == JobRef::LAST).then(newest)?)
+    let named = state.named_group(GroupKind::Sweep, name, reader.name());
+    named.and_then(|it| state.sweep(&it.name)).or_else(|| (name == JobRef::LAST).then(newest)?)
 }
 
 /// Returns the newest job of the reader's last submission, among those that `counts` accepts.

@@ -3,6 +3,7 @@
 use fleetune_shared::model_spec::packed::blocks::dequantized_model;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::registry::ModelFileSet;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
     JobLookup, JobRef, MergeSpec, ModelSpec, RefPrecedence, SavedCheckpoint, SavedPath, Weights,
@@ -143,7 +144,8 @@ pub fn names<'a>(
     reader: &'a dyn Reader,
 ) -> impl Iterator<Item = (String, &'a Job)> {
     let sweeps = state.sweeps().filter_map(|sweep| {
-        Some((format!("sweep:{}", sweep.spec.name), best_job(state, reader, sweep).ok()?))
+        let name = state.lasting_name(GroupKind::Sweep, &sweep.spec.name, reader.name());
+        Some((format!("sweep:{name}"), best_job(state, reader, sweep).ok()?))
     });
     let results = state.results().into_iter().rev().filter_map(|id| state.job(id));
     let jobs = results.map(|job| (format!("job:{}", job.id), job));

@@ -99,9 +99,9 @@ impl GroupIndex {
         }
     }
 
-    /// Returns the time at which a group was submitted.
-    pub(crate) fn submitted_ms(&self, name: &str) -> Option<u64> {
-        self.groups.get(name).map(|group| group.submitted_ms)
+    /// Returns the user who has submitted a group, and the time.
+    pub(super) fn origin(&self, name: &str) -> Option<(&str, u64)> {
+        self.groups.get(name).map(|group| (group.user.as_str(), group.submitted_ms))
     }
 
     /// Iterates over the groups of a user, or over all, newest first.
@@ -114,12 +114,12 @@ impl GroupIndex {
         Box::new(own.rev().map(|(_, (_, name))| name.as_str()))
     }
 
-    /// Iterates over the groups whose names have this start, as times of submission and names.
-    pub(crate) fn starting_with(&self, start: String) -> impl Iterator<Item = (u64, &str)> {
+    /// Iterates over the names that have this start.
+    pub(super) fn starting_with(&self, start: String) -> impl Iterator<Item = &str> {
         let from_start = (Bound::Included(start.clone()), Bound::Unbounded);
         let later = self.groups.range::<_, String>(from_start);
         let found = later.take_while(move |(name, _)| name.starts_with(start.as_str()));
-        found.map(|(name, group)| (group.submitted_ms, name.as_str()))
+        found.map(|(name, _)| name.as_str())
     }
 
     /// Returns the newest group that has ended.
@@ -228,7 +228,7 @@ impl State {
     pub(crate) fn group_submitted_ms(&self, job: &Job) -> Option<u64> {
         match self.pipeline_of(job) {
             Some(pipeline) => Some(pipeline.submitted_ms),
-            None => self.index.sweep_groups.submitted_ms(job.spec.sweep.as_ref()?),
+            None => Some(self.index.sweep_groups.origin(job.spec.sweep.as_ref()?)?.1),
         }
     }
 

@@ -14,6 +14,7 @@ pub mod bookings;
 mod clone_on_write;
 mod effect;
 mod group_index;
+mod group_names;
 pub mod group_stop;
 mod history;
 pub mod host_links;

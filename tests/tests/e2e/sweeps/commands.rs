@@ -184,7 +184,9 @@ fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
     assert!(!table.contains("combinations could not run"), "only the error says it: {table}");
 
     let other = json!({"values": [demo_asset("held_out.jsonl")], "when": {"r": 2}});
-    lab.recipe("when", &json!({"sweep": {"parameters": {"r": [2, 4], "dataset_name": other}}}));
+    lab.write("new.jsonl", r#"{"instruction": "What colour is snow?", "output": "White."}"#);
+    let sweep = json!({"parameters": {"r": [2, 4], "dataset_name": other}});
+    lab.recipe("when", &json!({"eval_dataset": "new.jsonl", "sweep": sweep}));
     lab.run("sweep when.yaml --wait", 0, "2 of 2 trials have results");
     let rows = |job: u64| lab.json(&format!("job show {job}"))["summary"]["rows"].as_u64();
     assert!(rows(2) < rows(3));
@@ -197,14 +199,14 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
     let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4, 8]}});
     lab.recipe("s", &json!({"eval_dataset": demo_asset("held_out.jsonl"), "sweep": sweep}));
     lab.run("sweep s.yaml --wait", 0, "adapters pull 1");
-    lab.run("sweep s.yaml --wait", 0, "this sweep is `sweep:s-2`");
-    lab.run("sweep show s", 0, "the newest sweep of that name is `sweep:s-2`");
+    lab.run("sweep s.yaml --wait", 0, "now means this sweep, which is `sweep:s-2`");
+    lab.run("sweep show s", 0, "the previous sweep of that name is `sweep:s:first`");
     assert_eq!(lab.json("sweep show last")["jobs"][0]["name"], "s-2-1");
     lab.run("sweep extend last --trials 3", 1, "only 2 more");
     lab.json("sweep extend last --trials 1");
     assert_eq!(ended(&lab.0, "s-2")["trials"][1]["job"], 3);
 
-    lab.run("sweep best s --submit", 0, "also trains on the rows of `eval_dataset`");
+    lab.run("sweep best s:first --submit", 0, "also trains on the rows of `eval_dataset`");
     let lines = |name| fs::read_to_string(demo_asset(name)).unwrap().lines().count();
     let job = lab.0.wait_job(4);
     assert_eq!(job["summary"]["rows"], lines("data.jsonl") + lines("held_out.jsonl"), "{job:#}");
@@ -224,9 +226,9 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
     }
     lab.json("adapters remove 1-4 --yes");
     wait_until("the files to go", || lab.blob(&job["inputs"][0]).is_none());
-    lab.run("sweep show s", 0, "its result was removed");
-    lab.run("sweep extend s --trials 1", 1, "model or data was removed");
-    lab.run("sweep best s --submit", 1, "model or data of job 1 was removed");
+    lab.run("sweep show s:first", 0, "its result was removed");
+    lab.run("sweep extend s:first --trials 1", 1, "model or data was removed");
+    lab.run("sweep best s:first --submit", 1, "model or data of job 1 was removed");
 }
 
 #[test]
@@ -330,7 +332,8 @@ fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
 
     lab.json("pipeline cancel last");
     lab.json("adapters remove 1-2 --yes");
-    assert_eq!(lab.json("pipeline show p")["stages"][1]["phase"], "succeeded");
+    assert_eq!(lab.json("pipeline show p:first")["stages"][1]["phase"], "succeeded");
+    assert_eq!(lab.json("pipeline show p")["phase"], "cancelled");
     lab.json("agent resume desk");
     assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "succeeded");
     assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "reused");

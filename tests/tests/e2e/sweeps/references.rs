@@ -213,19 +213,19 @@ fn a_name_with_several_meanings_says_once_which_it_took() {
     }
 
     lab.json("sweep s.yaml --wait");
-    let repeat = "the newest sweep of that name is `sweep:s-2`";
-    let first = format!("`sweep:s` means job 1, the best of sweep `s`; {repeat}");
+    let repeat = "the previous sweep of that name is `sweep:s:first`";
+    let newest = format!("`sweep:s` means job 4, the best of sweep `s-2`; {repeat}");
     for command in [
         "job logs sweep:s",
         "generate sweep:s --max-new-tokens 1 Hi",
         "submit single.yaml --set init_adapter=sweep:s --dry-run",
     ] {
-        assert_choices(&lab, command, &[first.as_str()]);
+        assert_choices(&lab, command, &[newest.as_str()]);
     }
-    let whole = format!("`s` means the first sweep; {repeat}");
-    assert_choices(&lab, "sweep show s", &[whole.as_str()]);
-    let warning = "warning: `s` is the first sweep of that name; the newest is `sweep:s-2`";
-    assert_choices(&lab, "compare sweep:s", &[warning]);
+    assert_choices(&lab, "sweep show s", &[&format!("`s` means sweep `s-2`; {repeat}")]);
+    assert_choices(&lab, "compare sweep:s", &[&format!("`sweep:s` means sweep `s-2`; {repeat}")]);
+    pulls("sweep:s", 4, &[newest.as_str()]);
+    pulls("sweep:s:first", 1, &[]);
     let trial = "`s-2` means job 2; a newer sweep of that name is `sweep:s-2`";
     assert_choices(&lab, "job show s-2", &[trial]);
     pulls("sweep:s-2", 4, &[]);

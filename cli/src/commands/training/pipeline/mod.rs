@@ -40,7 +40,8 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
 /// A stage that a time limit stops fails; if you run the pipeline again, its job continues.
 ///
-/// If the name is taken, the new pipeline becomes `NAME-2`. A later stage is checked against the
+/// If the name is taken, the new pipeline becomes `NAME-2`, and NAME then means it, while
+/// `NAME:first` means the first. A later stage is checked against the
 /// configuration and format that its earlier stages will write. It gets a warning if it fits no
 /// GPU, because an agent may still join, or if it continues a stage's adapter on another base.
 ///

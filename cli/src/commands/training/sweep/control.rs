@@ -12,7 +12,7 @@ use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
 use crate::commands::training::group_stop::has_ended;
 use crate::commands::training::stored_sweep::stored;
-use crate::fleet::{TypedName, show_sweeps, sweep_jobs, sweep_name};
+use crate::fleet::{TypedName, show_sweeps, stored_sweep_jobs, sweep_name};
 use crate::output::{Output, quantity, sanitize_line};
 
 /// Makes a [`SweepChange`], and says what follows from that.
@@ -96,7 +96,7 @@ pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Fail
     };
     let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name, "is"));
     let end = phase.is_final().then(|| Group::sweep(name).ended(status.as_ref()));
-    Ok(Members { end, obstacle, jobs: sweep_jobs(client, name).await?.1 })
+    Ok(Members { end, obstacle, jobs: stored_sweep_jobs(client, name).await? })
 }
 
 /// Returns the note that a sweep "is" or "stays" paused.

@@ -58,7 +58,8 @@ use submission::{listed, refused};
 /// The coordinator chooses the trials, sizes each on its own, and compares them on the validation
 /// set.
 ///
-/// If the name is taken, the new sweep becomes `NAME-2`. Before it is queued, the sweep is checked
+/// If the name is taken, the new sweep becomes `NAME-2`, and NAME then means it, while
+/// `NAME:first` means the first. Before it is queued, the sweep is checked
 /// with each trial that is known at its start, with every listed value, and with both ends of each
 /// range. A trial that fits no GPU only gets a warning, because an agent may join before it begins.
 /// A recipe with `task: generate` is refused.
@@ -277,7 +278,8 @@ impl Sweep {
         let client = context.client()?;
         let name = submitter.send(&client, submission).await?.group;
         if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
-            output.note(&format!("the name `{taken}` is taken; this sweep is `sweep:{name}`"));
+            output
+                .note(&format!("the name `{taken}` now means this sweep, which is `sweep:{name}`"));
         }
         if send.waits() {
             let wait = Box::pin(wait_for(&client, &name, send.follow, output));
