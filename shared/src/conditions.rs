@@ -1,4 +1,7 @@
 //! The rule for comparable scores: they have the same rows, scorer, settings and rules.
+//!
+//! [`differences`] decides it for sweeps, comparisons, studies and versions. An evaluation job states its
+//! [conditions](crate::job_evaluation::JobEvaluation::conditions), and the scheduler those of a training.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +68,10 @@ pub fn differences(scores: &[&Conditions]) -> Vec<Difference> {
         let rough = Vec::from_iter(conditions().map(|it| it?.rough.clone()));
         let lacks_exact = conditions().flatten().any(|it| it.exact.is_none() && it.rough.is_some());
         if differ(&exact) && *aspect == Aspect::Options {
-            found.extend(by_keys(&exact));
+            // An option that all scores also have as a setting is compared there, in parts.
+            let is_setting =
+                |it: &Difference| scores.iter().all(|all| all.contains_key(&it.aspect));
+            found.extend(by_keys(&exact).into_iter().filter(|it| !is_setting(it)));
         } else if differ(&exact) {
             found.push(Difference { aspect: aspect.clone(), is_exact: true, values: exact });
         } else if lacks_exact && differ(&rough) {
@@ -73,6 +79,19 @@ pub fn differences(scores: &[&Conditions]) -> Vec<Difference> {
         }
     }
     found
+}
+
+/// Returns the names of the settings behind a difference of `scores`. Those of rows are the keys that
+/// choose them, as far as their rough values have any.
+#[must_use]
+pub fn differing_settings(difference: &Difference, scores: &[&Conditions]) -> Vec<String> {
+    let rows = || Vec::from_iter(scores.iter().map(|it| it.get(&Aspect::Rows)?.rough.clone()));
+    let aspects = match &difference.aspect {
+        Aspect::Rows => by_keys(&rows()).into_iter().map(|it| it.aspect).collect(),
+        other => vec![other.clone()],
+    };
+    let name = |aspect| if let Aspect::Setting(name) = aspect { Some(name) } else { None };
+    aspects.into_iter().filter_map(name).collect()
 }
 
 fn differ(values: &[Option<Value>]) -> bool {

@@ -81,7 +81,8 @@ impl Show for ComparisonReport<'_> {
             true => (ShortTable::of(self.study).text(style), None),
             false => (
                 groups(self.comparison, style),
-                Some(direction(&self.comparison.metric, self.comparison.goal)),
+                (self.comparison.is_ranked())
+                    .then(|| direction(&self.comparison.metric, self.comparison.goal)),
             ),
         };
         let notes = direction.into_iter().chain(["--verbose lists each job".to_owned()]);
@@ -90,7 +91,7 @@ impl Show for ComparisonReport<'_> {
 
     fn json(&self) -> Value {
         let Self { comparison, study } = *self;
-        let is_ranked = !comparison.metrics.is_empty();
+        let is_ranked = comparison.is_ranked();
         to_json(&ComparisonJson {
             metric: is_ranked.then_some(comparison.metric.as_str()),
             goal: is_ranked.then_some(comparison.goal),
@@ -310,7 +311,7 @@ fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
     let Comparison { metrics, jobs, groups, keys, has_versions, .. } = comparison;
     let mut notes = Vec::new();
     let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
-    note(!metrics.is_empty(), &direction(&comparison.metric, comparison.goal));
+    note(comparison.is_ranked(), &direction(&comparison.metric, comparison.goal));
     note(
         !has_versions && jobs.len() > 1 && keys.is_empty(),
         "the recipes and their files do not differ in anything that has an effect",
@@ -341,7 +342,8 @@ pub(super) const JSON_SECTIONS: &[Section] = &[
 /// `compare` prints one object.
 #[derive(Serialize, JsonSchema)]
 struct ComparisonJson<'a> {
-    /// `metric`, `goal`: The ranking metric, and `minimize` or `maximize`.
+    /// `metric`, `goal`: The ranking metric, and `minimize` or `maximize`. Both are `null` if no metric
+    /// is comparable, and the jobs are then in the order of their numbers.
     metric: Option<&'a str>,
     #[schemars(with = "Value")]
     goal: Option<SweepGoal>,

@@ -21,7 +21,8 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
     }
     lab.run("model register 1 m", 0, "");
     lab.run("model register 2 m --alias prod", 0, "");
-    lab.run("compare model:m", 0, "`eval_loss` may not be comparable");
+    lab.run("compare model:m", 0, "`eval_loss` is not comparable");
+    lab.run("compare model:m --output quiet", 1, "gives no ranking");
     for (model, tokens) in [("job:1", 2), ("job:2", 2), ("job:3", 3)] {
         let eval =
             format!("eval {model} --fleet --data rows.jsonl --max-new-tokens {tokens} --wait");

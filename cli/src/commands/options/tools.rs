@@ -26,7 +26,7 @@ pub(crate) struct ToolArgs {
     environment_factory: Option<Value>,
     /// Most turns of a completion whose calls get results [default: as many as its tokens allow]
     #[arg(long, value_name = "COUNT", alias = "max_tool_calling_iterations")]
-    max_tool_calling_iterations: Option<u64>,
+    pub(crate) max_tool_calling_iterations: Option<u64>,
 }
 
 impl ToolArgs {

@@ -18,7 +18,7 @@ use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
 use crate::fleet::{
-    Compared, Selected, Selector, find_sweep, reference_unless_job, scored_jobs, scored_versions,
+    Compared, Selected, Selector, reference_unless_job, scored_jobs, scored_versions, sweep_name,
 };
 use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line};
 
@@ -50,10 +50,13 @@ use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitiz
 /// and the keys that choose a GPU are not compared. With `--output quiet`, the first line is the
 /// number of the best job.
 ///
+/// If the values of the usual metric are not comparable, the largest test that the jobs share ranks
+/// them. Without one they are in the order of their numbers, and `--output quiet` fails.
+///
 /// `model:NAME@2` or `model:NAME@ALIAS` is a registered version, and `model:NAME` all versions of that
 /// name. The table then has the test and validation scores of each version and job, without recipe
 /// keys, seeds and significance tests. It needs neither the jobs of the versions nor the right to read
-/// them. The main score that most rows have ranks them, `--sort` takes a metric or `name`, and
+/// them. The largest common test ranks them, `--sort` takes a metric or `name`, and
 /// `--output quiet` prints references such as `model:NAME@2` and `job:7`.
 #[derive(Debug, Args)]
 pub(crate) struct Compare {
@@ -179,6 +182,14 @@ impl Compare {
             }
             Box::pin(self.with_versions(&client, &versions, &request)).await?.into()
         };
+        // A script takes the first line for the best.
+        let prints_order = output.mode == Mode::Quiet && export.is_none() && self.sort.is_none();
+        if prints_order && !compared.comparison.is_ranked() {
+            let why = sanitize_line(&compared.comparison.warnings.join("; "));
+            return Err(
+                Failure::new("refused", why).hint("`--sort job` lists them without a ranking")
+            );
+        }
         let study = compared.study();
         let omissions = study.omissions(&compared.comparison);
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
@@ -257,9 +268,8 @@ impl Compare {
     /// Returns the request for `jobs` and the sweeps, in the default order.
     async fn request(&self, client: &Client, jobs: &[&JobRef]) -> Result<CompareRequest, Failure> {
         let mut request = CompareRequest::default();
-        // The comparison warns of a later sweep with the same name.
         for name in &self.sweep {
-            request.sweeps.push(find_sweep(client, name).await?.name);
+            request.sweeps.push(sweep_name(client, name).await?);
         }
         let is_single = jobs.len() == 1 && self.sweep.is_empty();
         for &job in jobs {

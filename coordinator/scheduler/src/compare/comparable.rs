@@ -1,23 +1,20 @@
-//! Warnings that name the conditions in which the scores of jobs differ.
+//! The columns of a table whose values are not comparable, and the sentences that say why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::conditions::{Aspect, Condition, Conditions, Difference, differences};
+use fleetune_shared::JobId;
+use fleetune_shared::conditions::{
+    Aspect, Conditions, Difference, differences, differing_settings,
+};
 use fleetune_shared::job_evaluation::JobEvaluation;
-use fleetune_shared::recipe::keys::SlotKind;
-use fleetune_shared::recipe::metric::is_scorer_metric;
-use fleetune_shared::recipe::{is_task_metric, task_metrics};
-use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
-use serde_json::{Value, json};
 
-use super::files::contents;
 use super::report::Contestant;
-use crate::state::{Job, Phase};
 
+/// Name of the condition of a loss per token.
+pub(crate) const TOKENIZER: &str = "tokenizer";
 /// Maximum number of jobs, and of sets of jobs, that a message names.
 const NAMED_MAX: usize = 4;
 
@@ -44,7 +41,7 @@ impl EvaluationJob {
 }
 
 /// Subject of a row in a table: a job, or a version of a model.
-pub(super) trait Subject: Ord + Clone {
+pub(crate) trait Subject: Ord + Clone {
     /// Names some in a message.
     fn name(all: &[Self]) -> String;
 }
@@ -79,6 +76,51 @@ pub(super) struct Score<'a, S> {
 /// Conditions of the values of one score that stand side by side.
 type Column<'a, S> = BTreeMap<&'a S, &'a Conditions>;
 
+/// Columns whose values differ in their conditions.
+#[derive(Default)]
+pub(crate) struct Unlike {
+    /// Names of the columns, by the cause and by whether that is certain.
+    columns: BTreeMap<(String, bool), BTreeSet<String>>,
+}
+
+impl Unlike {
+    /// Records the differences between the values in a column.
+    pub(crate) fn check<S: Subject>(&mut self, name: &str, ids: &[S], values: &[&Conditions]) {
+        let mut found = differences(values);
+        // Another task has other keys, which need no mention.
+        let is_task = |it: &Difference| it.aspect == Aspect::Setting("task".into());
+        if found.iter().any(is_task) {
+            found.retain(is_task);
+        }
+        for difference in found {
+            let cause = format!("{} ({})", subject(&difference, values), sets_of(&difference, ids));
+            // Other keys nearly always choose other rows.
+            let is_certain = difference.is_exact || difference.aspect == Aspect::Rows;
+            self.columns.entry((cause, is_certain)).or_default().insert(name.to_owned());
+        }
+    }
+
+    /// Iterates over the columns that give no order.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let certain = self.columns.iter().filter(|((_, is_certain), _)| *is_certain);
+        certain.flat_map(|(_, names)| names).cloned()
+    }
+
+    /// Returns a warning for each cause. `noun` says what differs, such as "evaluations".
+    pub(crate) fn warnings(&self, noun: &str) -> Vec<String> {
+        let warning = |((cause, is_certain), names): (&(String, bool), &BTreeSet<String>)| {
+            let verb = match names.len() {
+                _ if !is_certain => "may not be",
+                1 => "is not",
+                _ => "are not",
+            };
+            let names = Vec::from_iter(names.iter().map(String::as_str)).join("`, `");
+            format!("the {noun} differ in {cause}, so `{names}` {verb} comparable")
+        };
+        self.columns.iter().map(warning).collect()
+    }
+}
+
 /// Returns a warning for each condition in which the scores of one column differ.
 ///
 /// Each evaluation comes with the job that a table shows it under. They are oldest first, and a
@@ -88,6 +130,14 @@ pub fn evaluation_warnings(
     evaluations: &[(JobId, &EvaluationJob)],
     name_of: impl Fn(&JobEvaluation) -> String,
 ) -> Vec<String> {
+    unlike_evaluations(evaluations, name_of).warnings("evaluations")
+}
+
+/// Returns the columns of those warnings.
+pub(super) fn unlike_evaluations(
+    evaluations: &[(JobId, &EvaluationJob)],
+    name_of: impl Fn(&JobEvaluation) -> String,
+) -> Unlike {
     let mut scores = Vec::new();
     for (id, job) in evaluations {
         let evaluation = &job.evaluation;
@@ -98,36 +148,23 @@ pub fn evaluation_warnings(
             scores.push((evaluation.row_hashes(), score));
         }
     }
-    score_warnings(scores)
+    unlike_scores(scores)
 }
 
 /// Does the same for single scores, each after a value that identifies its rows.
-pub(super) fn score_warnings<R: Ord, S: Subject>(scores: Vec<(R, Score<'_, S>)>) -> Vec<String> {
+pub(super) fn unlike_scores<R: Ord, S: Subject>(scores: Vec<(R, Score<'_, S>)>) -> Unlike {
     let mut by_rows: BTreeMap<(R, &str), Vec<_>> = BTreeMap::new();
     for (rows, score) in scores {
         by_rows.entry((rows, score.name)).or_default().push(score);
     }
-    let mut affected: BTreeMap<(String, bool), BTreeSet<String>> = BTreeMap::new();
+    let mut unlike = Unlike::default();
     for ((_, score), measured) in by_rows {
         for (rows, column) in columns(&measured) {
             let ids = Vec::from_iter(column.keys().copied().cloned());
-            for difference in differences(&Vec::from_iter(column.into_values())) {
-                let cause = format!("{} ({})", subject(&difference), sets_of(&difference, &ids));
-                let scores = affected.entry((cause, difference.is_exact)).or_default();
-                scores.insert(format!("{score}@{rows}"));
-            }
+            unlike.check(&format!("{score}@{rows}"), &ids, &Vec::from_iter(column.into_values()));
         }
     }
-    let warning = |((cause, is_exact), scores): ((String, bool), BTreeSet<String>)| {
-        let verb = match scores.len() {
-            _ if !is_exact => "may not be",
-            1 => "is not",
-            _ => "are not",
-        };
-        let scores = Vec::from_iter(scores).join("`, `");
-        format!("the evaluations differ in {cause}, so `{scores}` {verb} comparable")
-    };
-    affected.into_iter().map(warning).collect()
+    unlike
 }
 
 /// Divides the evaluations of one score on the same rows into named columns. If none has all jobs,
@@ -144,131 +181,19 @@ fn columns<'a, S: Subject>(measured: &'a [Score<'_, S>]) -> BTreeMap<&'a str, Co
     columns
 }
 
-fn subject(difference: &Difference) -> String {
+fn subject(difference: &Difference, values: &[&Conditions]) -> String {
     match &difference.aspect {
-        Aspect::Rows => "their rows".into(),
+        Aspect::Rows => match &differing_settings(difference, values)[..] {
+            [] => "their rows".into(),
+            keys => format!("the rows that `{}` chose", keys.join("` and `")),
+        },
         Aspect::Scorer => "their scorers or Python files".into(),
         Aspect::Options => "their options".into(),
         Aspect::Rules => "their rules".into(),
         Aspect::Setting(name) if name == "fewshot_rows" => "their few-shot examples".into(),
+        Aspect::Setting(name) if name == TOKENIZER => "their tokenizers".into(),
         Aspect::Setting(name) => format!("`{name}`"),
     }
-}
-
-/// Files that tell how the metrics of a training were measured.
-#[derive(Clone, Copy)]
-pub(crate) struct TrainingFiles<'a> {
-    pub(crate) id: JobId,
-    pub(crate) inputs: &'a [Input],
-    result: Option<&'a Artifact>,
-    checkpoint: Option<&'a Artifact>,
-}
-
-impl<'a> TrainingFiles<'a> {
-    pub(crate) fn of_job(job: &'a Job) -> Self {
-        let result = match &job.phase {
-            Phase::Succeeded { artifact, .. } => Some(artifact),
-            _ => None,
-        };
-        Self { id: job.id, inputs: job.spec.inputs(), result, checkpoint: job.checkpoint.as_ref() }
-    }
-
-    pub(super) fn of_view(job: &'a JobView) -> Self {
-        let (result, checkpoint) = (job.artifact.as_ref(), job.checkpoint.as_ref());
-        Self { id: job.id, inputs: &job.inputs, result, checkpoint }
-    }
-
-    /// Returns the result, or else the checkpoint.
-    fn saved(self) -> Option<&'a Artifact> {
-        self.result.or(self.checkpoint)
-    }
-
-    /// Returns the hash of the record of the validation rows. Versions before 0.6.0 wrote none.
-    pub(crate) fn record_of_rows(self) -> Option<BlobHash> {
-        Some(self.saved()?.file(VALIDATION_ROWS_FILE)?.blob)
-    }
-
-    /// Returns what identifies the validation rows.
-    pub(crate) fn validation_rows(self) -> Option<Value> {
-        let positions = self.record_of_rows()?;
-        let files = contents(self.inputs, SlotKind::HeldOut)
-            .or_else(|| contents(self.inputs, SlotKind::Training));
-        Some(json!([files, positions]))
-    }
-}
-
-/// Returns a warning if trainings differ in their validation rows.
-pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String> {
-    let conditions =
-        |(id, rows): (JobId, Condition)| (id, Conditions::from([(Aspect::Rows, rows)]));
-    let (ids, all): (Vec<JobId>, Vec<Conditions>) = rows.into_iter().map(conditions).unzip();
-    let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
-    Some(format!(
-        "the validation rows differ ({sets}), so their metrics are not comparable; `fleetune \
-         eval JOB --fleet --data FILE` scores jobs on the same rows"
-    ))
-}
-
-/// Returns a warning if a correction has changed a `metric` of some trainings, and others have it from
-/// before that.
-pub(crate) fn rules_warning<'a>(
-    metric: &str,
-    jobs: impl Iterator<Item = TrainingFiles<'a>>,
-) -> Option<String> {
-    let (_, score) = task_metrics().find(|(name, _)| *name == metric)?;
-    let conditions = |job: TrainingFiles<'_>| {
-        (job.id, Conditions::from([(Aspect::Rules, ScoreRules::of(job.saved()).condition(score))]))
-    };
-    let (ids, all): (Vec<JobId>, Vec<Conditions>) = jobs.map(conditions).unzip();
-    let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
-    Some(format!(
-        "the rules of `{metric}` differ ({sets}) because a release corrected that score, so its \
-         values are not comparable; `fleetune eval JOB --fleet --data FILE` scores jobs by the \
-         same rules"
-    ))
-}
-
-/// Returns the warnings about trainings whose input files make their metrics incomparable, each with
-/// the kind of metric that it concerns.
-pub(crate) fn input_warnings(jobs: &[(JobId, &[Input])]) -> Vec<(Affected, String)> {
-    let tokenizers = jobs.iter().filter_map(|(id, inputs)| Some((tokenizer(inputs)?, *id)));
-    let of_tokenizers = name_sets(tokenizers, |_| None).map(|sets| {
-        let text = format!(
-            "the tokenizers differ ({sets}), so losses per token are not comparable; rank by a \
-             score of the answers with --metric"
-        );
-        (Affected::Losses, text)
-    });
-    let tasks =
-        jobs.iter().filter_map(|(id, inputs)| Some((contents(inputs, SlotKind::Tasks)?, *id)));
-    let of_tasks = name_sets(tasks, |_| None).map(|sets| {
-        (
-            Affected::TaskScores,
-            format!("`eval_tasks` differ ({sets}), so their scores are not comparable"),
-        )
-    });
-    of_tokenizers.into_iter().chain(of_tasks).collect()
-}
-
-/// Metrics that a difference between trainings makes incomparable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Affected {
-    Losses,
-    TaskScores,
-}
-
-impl Affected {
-    pub(crate) fn includes(self, metric: &str) -> bool {
-        match self {
-            Self::Losses => metric.ends_with("loss") || metric.ends_with("perplexity"),
-            Self::TaskScores => is_task_metric(metric) || is_scorer_metric(metric),
-        }
-    }
-}
-
-fn tokenizer(inputs: &[Input]) -> Option<BlobHash> {
-    let mut model = inputs.iter().filter(|input| input.role == InputRole::Model);
-    Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)
 }
 
 /// Names the jobs of each value, as in `64 in job 1; 4 in jobs 2, 3`.
@@ -285,7 +210,7 @@ fn sets_of<S: Subject>(difference: &Difference, ids: &[S]) -> String {
 }
 
 /// Divides jobs by a value, and names the sets if there are several.
-pub(super) fn name_sets<T: Ord, S: Subject>(
+fn name_sets<T: Ord, S: Subject>(
     jobs: impl Iterator<Item = (T, S)>,
     shown: impl Fn(&T) -> Option<String>,
 ) -> Option<String> {

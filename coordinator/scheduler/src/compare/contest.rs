@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use fleetune_analysis::Metric;
 use fleetune_analysis::labels::MACRO_F1;
-use fleetune_shared::conditions::{Conditions, differences};
 use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{eval_metric_name, reward_of_metric};
 use fleetune_shared::{ArtifactFile, JobId};
@@ -98,8 +97,9 @@ fn nearest<K: Ord>(
     comparison: &Comparison,
     kind_of: impl Fn(&str, Option<&str>) -> Option<K>,
 ) -> Option<(String, K, Vec<Contender>)> {
-    let ranking = comparison.metrics.first()?;
+    let ranking = comparison.metrics.first().filter(|_| comparison.is_ranked())?;
     let measured = comparison.metrics.iter().filter(|it| it.source != MetricSource::Training);
+    let measured = measured.filter(|it| !comparison.unranked.contains(&it.name));
     let columns = measured.filter_map(|column| {
         let (score, data) = parts(&column.name);
         let kind = kind_of(score, data)?;
@@ -111,26 +111,19 @@ fn nearest<K: Ord>(
     let contender = |row: &Row, column: &str| {
         let step = row.metrics.get(column)?.step?;
         let run = runs.iter().find(|run| Some(run.job.id) == row.job())?;
-        let (keeper, conditions) = match parts(column) {
-            (score, Some(data)) => {
-                let found = evaluation_on(run, &names, data)?;
-                (&found.job, found.evaluation.conditions(score))
-            }
-            (_, None) => (&run.job, Conditions::new()),
+        let keeper = match parts(column) {
+            (_, Some(data)) => &evaluation_on(run, &names, data)?.job,
+            (_, None) => &run.job,
         };
         // The checkpoint of a running job can be older than its last evaluation.
         let files =
             keeper.weights(None).filter(|it| keeper.artifact.is_some() || it.step == step)?;
         let file = files.answers()?.clone();
-        Some((Contender { job: run.job.id, answers_of: keeper.id, file }, conditions))
+        Some(Contender { job: run.job.id, answers_of: keeper.id, file })
     };
     nearest_first.into_iter().find_map(|(_, kind, column)| {
-        let mut all = rows.iter().filter_map(|row| contender(row, column)).peekable();
-        let of_best = all.peek()?.1.clone();
-        // A test would take the effect of another setting for that of the weights.
-        let alike =
-            all.filter(|(_, own)| differences(&[&of_best, own]).iter().all(|it| !it.is_exact));
-        let contenders = Vec::from_iter(alike.map(|(job, _)| job).take(CONTENDERS_MAX));
+        let all = rows.iter().filter_map(|row| contender(row, column));
+        let contenders = Vec::from_iter(all.take(CONTENDERS_MAX));
         (contenders.len() > 1).then(|| (column.clone(), kind, contenders))
     })
 }

@@ -77,11 +77,21 @@ fn keys_of_editions(recipes: &[&RecipeKeys]) -> BTreeSet<&'static str> {
 
 fn setting(Side { written, recipe, inputs, hides_secrets }: &Side, key: &Key) -> Setting {
     let is_path = key.has(Fact::Path);
-    let mut value = if is_path { written.written(key) } else { key.effective(recipe) };
+    let value = if is_path { written.written(key) } else { key.effective(recipe) };
     let mut shown = value.clone().unwrap_or_default();
     if *hides_secrets {
         hide_value(key.name(), &mut shown);
     }
+    Setting { identity: identity(recipe, inputs, key, value), shown }
+}
+
+/// Returns a text that is equal for two runs if the `value` of a key has the same effect in both.
+pub(super) fn identity(
+    recipe: &Recipe,
+    inputs: &[Input],
+    key: &Key,
+    mut value: Option<Value>,
+) -> String {
     let contents = match (key.slots(), &mut value) {
         _ if ToolKeys::NAMES.contains(&key.name()) => files::tools(inputs, recipe, key.name()),
         ([SlotKind::RewardModel], Some(Value::Array(rewards))) => {
@@ -103,10 +113,10 @@ fn setting(Side { written, recipe, inputs, hides_secrets }: &Side, key: &Key) ->
             }
             None
         }
-        ([kind], _) if is_path => files::contents(inputs, *kind),
+        ([kind], _) if key.has(Fact::Path) => files::contents(inputs, *kind),
         _ => None,
     };
-    Setting { identity: contents.unwrap_or_else(|| key.identity(value)), shown }
+    contents.unwrap_or_else(|| key.identity(value))
 }
 
 /// Shows `false` for the runs without a value in effect, if all such runs write `false`, as trials of a sweep do.

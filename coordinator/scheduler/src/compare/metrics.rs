@@ -11,11 +11,12 @@ use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 
 use super::columns::column_of;
-use super::comparable::{EvaluationJob, evaluation_warnings};
+use super::comparable::{EvaluationJob, unlike_evaluations};
 use super::files::tagged;
 use super::replaced::replaced_warning;
 use super::report::{Measurement, Metric, MetricSource};
 use super::run::WholeRun;
+use super::verdict::Test;
 
 /// Name of the loss of the last training step.
 pub(super) const TRAIN_LOSS: &str = "train_loss";
@@ -49,16 +50,27 @@ fn goal(run: &WholeRun, name: &str) -> SweepGoal {
     if ranking.metric == name || is_its_scorer { ranking.goal } else { usual_goal(name) }
 }
 
-/// Returns the warnings about metrics: one that ranks although it only describes a run, and those
-/// that evaluation jobs have measured twice or under different conditions.
-pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
-    let mut warnings = Vec::from_iter(no_ranking_warning(ranking));
+/// Returns the test scores that give no order, and the warnings about those that evaluation jobs have
+/// measured twice or under different conditions.
+pub(super) fn of_evaluations(runs: &[WholeRun]) -> (Vec<String>, Vec<String>) {
     let evaluations = runs.iter().flat_map(|run| scoring(run).map(move |it| (run.job.id, it)));
+    let (names, evaluations) = (data_names(runs), Vec::from_iter(evaluations));
+    let unlike = unlike_evaluations(&evaluations, |it| names[&it.column_hashes()].clone());
+    let mut warnings = Vec::from_iter(replaced_warning(evaluations.iter().copied()));
+    warnings.extend(unlike.warnings("evaluations"));
+    (unlike.names().collect(), warnings)
+}
+
+/// Returns the test scores among `metrics`.
+pub(super) fn tests<'a>(runs: &[WholeRun], metrics: &'a [Metric]) -> Vec<Test<'a>> {
     let names = data_names(runs);
-    let evaluations = Vec::from_iter(evaluations);
-    warnings.extend(replaced_warning(evaluations.iter().copied()));
-    warnings.extend(evaluation_warnings(&evaluations, |it| names[&it.column_hashes()].clone()));
-    warnings
+    let test = |metric: &'a Metric| {
+        let (score, data) = metric.name.split_once('@')?;
+        let job = &runs.iter().find_map(|run| evaluation_on(run, &names, data))?.job;
+        let is_main = job.main_score.as_ref().is_some_and(|it| it.is(score));
+        Some(Test { metric, size: job.summary.as_ref()?.rows, is_main })
+    };
+    metrics.iter().filter_map(test).collect()
 }
 
 /// Returns a warning if the ranking metric only describes a run.

@@ -3,7 +3,7 @@
 //! ```text
 //!   recipes, inputs ──▶ keys ─────┐
 //!   evaluations, scores ─▶ metrics ┼─▶ rows, best first ─▶ seeds ─▶ Comparison ─▶ csv
-//!   held-out rows, tasks ─▶ warnings                               └─▶ Study ◀─ baselines
+//!   conditions ─▶ verdict: what ranks                              └─▶ Study ◀─ baselines
 //! ```
 //!
 //! A registered version is a row too. It has scores but no job, so `scored` measures it.
@@ -25,7 +25,8 @@ pub mod scored;
 mod seeds;
 pub mod study;
 pub mod table;
-mod warnings;
+pub(crate) mod trainings;
+mod verdict;
 
 #[cfg(test)]
 mod tests;

@@ -81,7 +81,7 @@ fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
 }
 
 /// Sorts jobs and groups best first, then the jobs by `column`: best first for a metric, else
-/// ascending. Missing values come last.
+/// ascending. Missing values come last. A comparison that is not ranked begins in the order of numbers.
 pub(super) fn sort(
     comparison: &mut Comparison,
     runs: &[WholeRun],
@@ -92,10 +92,16 @@ pub(super) fn sort(
     } else {
         ("these jobs", JOB_COLUMNS)
     };
+    let is_ranked = comparison.is_ranked();
     let Comparison { metric, goal, keys, metrics, jobs, groups, .. } = comparison;
     let mean = |group: &SeedGroup| Some(cost(*goal, group.metrics.get(metric.as_str())?.mean));
-    groups.sort_by(|a, b| by_number(mean(a), mean(b)));
-    rank(jobs, runs, &metrics[0]);
+    if is_ranked {
+        groups.sort_by(|a, b| by_number(mean(a), mean(b)));
+        rank(jobs, runs, &metrics[0]);
+    } else {
+        groups.sort_by_key(|group| group.jobs.first().copied());
+        jobs.sort_by(|a, b| a.of.cmp(&b.of));
+    }
     match column {
         None => {}
         Some("job") => jobs.sort_by(|a, b| a.of.cmp(&b.of)),
@@ -157,7 +163,8 @@ fn best_first(a: &Row, b: &Row, metric: &Metric, loss_decides: bool) -> Ordering
 /// Gives a comparison of a sweep's trials by its metric the order of that sweep, which knows their
 /// rungs, numbers and groups of seeds. Jobs without a result there keep their order, at the end.
 pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepView) {
-    if comparison.metric != sweep.metric || comparison.goal != sweep.goal {
+    if !comparison.is_ranked() || comparison.metric != sweep.metric || comparison.goal != sweep.goal
+    {
         return;
     }
     let ranked = sweep.ranked().into_iter().map(|index| &sweep.trials[index]);

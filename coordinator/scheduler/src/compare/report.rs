@@ -1,6 +1,6 @@
 //! Result of a comparison. Its JSON is what the coordinator sends and `fleetune compare` prints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use fleetune_shared::recipe::SweepGoal;
@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 /// Table of training jobs and registered versions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// Name of the ranking metric.
+    /// Name of the ranking metric, or of the one that would rank if it were comparable.
     pub metric: String,
     /// Direction in which it improves.
     pub goal: SweepGoal,
@@ -21,15 +21,26 @@ pub struct Comparison {
     pub keys: Vec<String>,
     /// Metrics of any job, beginning with the ranking metric.
     pub metrics: Vec<Metric>,
-    /// Rows, best first unless another order was requested.
+    /// Rows, best first if the comparison is ranked and no other order was requested.
     pub jobs: Vec<Row>,
     /// Jobs that differ only by `seed`, best mean first.
     pub groups: Vec<SeedGroup>,
     /// Jobs that were left out, and reasons why values are not comparable.
     pub warnings: Vec<String>,
+    /// Names of the metrics that give no order, because their values measure different things.
+    #[serde(default)]
+    pub unranked: BTreeSet<String>,
     /// Whether versions were compared. There are then no `keys` and `groups`. Only clients compare versions.
     #[serde(skip)]
     pub has_versions: bool,
+}
+
+impl Comparison {
+    /// Returns whether its metric tells which row is the best.
+    #[must_use]
+    pub fn is_ranked(&self) -> bool {
+        !self.metrics.is_empty() && !self.unranked.contains(&self.metric)
+    }
 }
 
 /// Column of measured values.

@@ -11,11 +11,12 @@ use fleetune_shared::registry::{ModelName, ModelView, TestScores, VersionId, Ver
 use serde_json::json;
 
 use super::columns::{column_of, score_in};
-use super::comparable::{Score, Subject, score_warnings};
+use super::comparable::{Score, Unlike, unlike_scores};
 use super::metrics::{distinct_names, no_ranking_warning, usual_goal};
 use super::order::{self, UnknownColumn};
-use super::report::{Comparison, Contestant, Measurement, Metric, MetricSource, Row};
+use super::report::{Comparison, Measurement, Metric, MetricSource, Row};
 use super::table::Order;
+use super::verdict::{ADVICE, Test, count, largest_common_test, order_warning};
 
 /// Row with the evaluations of its weights.
 #[derive(Clone, Debug)]
@@ -46,9 +47,17 @@ pub fn compare_scored(
     let names = data_names(all);
     let jobs = Vec::from_iter(all.iter().map(|it| it.tested_row(&names)));
     let mut metrics = metrics(all, &jobs, known);
+    let unlike = unlike_tests(all, &names);
+    let mut unranked = BTreeSet::from_iter(unlike.names());
+    // A version does not record its validation rows, and a single value leads only by default.
+    let gives_no_order =
+        |it: &&Metric| it.source == MetricSource::HeldOut || count(&jobs, &it.name) < 2;
+    let orderless = metrics.iter().filter(|_| jobs.len() > 1).filter(gives_no_order);
+    unranked.extend(orderless.map(|it| it.name.clone()));
     let ranking = match order.metric.as_deref() {
         Some(name) => order::named(&metrics, name)?.clone(),
-        None => usual_ranking(all, &jobs, &metrics),
+        None => largest_common_test(tests(all, &names, &metrics), &jobs, &unranked)
+            .map_or_else(|| usual_ranking(all, &jobs, &metrics), Metric::clone),
     };
     let has_scores = !metrics.is_empty();
     metrics.retain(|metric| *metric != ranking);
@@ -61,6 +70,7 @@ pub fn compare_scored(
         jobs,
         groups: Vec::new(),
         warnings: Vec::new(),
+        unranked,
         has_versions: true,
     };
     // The name of a version is its reference, by which `job` sorts.
@@ -68,10 +78,16 @@ pub fn compare_scored(
     order::sort(&mut comparison, &[], sort)?;
     if !has_scores {
         comparison.metrics.clear();
+        comparison.warnings.push(format!("none of these models has a score; {ADVICE}"));
+    } else if !comparison.is_ranked() && ranking.source == MetricSource::HeldOut {
+        comparison.warnings.push(format!(
+            "a version does not record its validation rows, so `{}` is not comparable",
+            ranking.name
+        ));
     }
-    comparison.warnings.extend(ranking_warning(&comparison.jobs, &ranking));
-    comparison.warnings.extend(no_ranking_warning(&ranking));
-    comparison.warnings.extend(condition_warnings(all, &names));
+    comparison.warnings.extend(unlike.warnings("evaluations"));
+    let of_order = [order_warning(&comparison), no_ranking_warning(&ranking)];
+    comparison.warnings.extend(of_order.into_iter().flatten());
     comparison.warnings.extend(mark_warnings(all, &names));
     Ok(comparison)
 }
@@ -85,7 +101,7 @@ pub fn model_warnings(model: &ModelView) -> Vec<String> {
     let of_trainings = model.versions.iter().flat_map(|version| {
         version.warnings.iter().map(|warning| format!("version {}: {warning}", version.number))
     });
-    of_trainings.chain(condition_warnings(&all, &data_names(&all))).collect()
+    of_trainings.chain(unlike_tests(&all, &data_names(&all)).warnings("evaluations")).collect()
 }
 
 impl Scored {
@@ -174,13 +190,27 @@ fn metrics(all: &[Scored], rows: &[Row], known: &[Metric]) -> Vec<Metric> {
     metrics
 }
 
+/// Returns the test scores among `metrics`.
+fn tests<'a>(all: &[Scored], names: &DataNames, metrics: &'a [Metric]) -> Vec<Test<'a>> {
+    let scores = all.iter().flat_map(Scored::test_scores);
+    let sizes =
+        BTreeMap::from_iter(scores.map(|(test, score, _)| {
+            (column_of(score, &names[&column_key(test, score)]), test.rows)
+        }));
+    let test = |metric: &'a Metric| {
+        let is_main = all.iter().any(|it| it.has_main(metric));
+        Some(Test { metric, size: *sizes.get(&metric.name)?, is_main })
+    };
+    metrics.iter().filter_map(test).collect()
+}
+
 /// Returns the main score that most rows have, or without any score the validation loss. Of equal ones
 /// it is the first, and so that of a test.
 fn usual_ranking(all: &[Scored], rows: &[Row], metrics: &[Metric]) -> Metric {
-    let most = metrics.iter().rev().max_by_key(|metric| {
-        let count = rows.iter().filter(|row| row.metrics.contains_key(&metric.name)).count();
-        (all.iter().any(|it| it.has_main(metric)), count)
-    });
+    let most = metrics
+        .iter()
+        .rev()
+        .max_by_key(|metric| (all.iter().any(|it| it.has_main(metric)), count(rows, &metric.name)));
     most.cloned().unwrap_or_else(|| Metric {
         name: eval_metric_name("loss"),
         goal: SweepGoal::Minimize,
@@ -188,28 +218,8 @@ fn usual_ranking(all: &[Scored], rows: &[Row], metrics: &[Metric]) -> Metric {
     })
 }
 
-/// Returns a warning if the ranking metric does not tell which row is the best.
-fn ranking_warning(rows: &[Row], Metric { name, source, .. }: &Metric) -> Option<String> {
-    let advice = "`fleetune eval MODEL --fleet --data FILE` scores models on the same rows";
-    if rows.iter().all(|row| row.metrics.is_empty()) {
-        return Some(format!("none of these models has a score; {advice}"));
-    }
-    let lacking = rows.iter().filter(|row| !row.metrics.contains_key(name));
-    let lacking = Vec::from_iter(lacking.map(|row| row.of.clone()));
-    let mut faults = Vec::new();
-    if *source == MetricSource::HeldOut && rows.len() - lacking.len() > 1 {
-        faults.push(format!(
-            "a version does not record its validation rows, so `{name}` may not be comparable"
-        ));
-    }
-    if !lacking.is_empty() {
-        faults.push(format!("`{name}` was not measured for {}", Contestant::name(&lacking)));
-    }
-    (!faults.is_empty()).then(|| format!("{}; {advice}", faults.join("; ")))
-}
-
-/// Returns the warnings about the conditions of test scores.
-fn condition_warnings(all: &[Scored], names: &DataNames) -> Vec<String> {
+/// Returns the test scores whose conditions differ.
+fn unlike_tests(all: &[Scored], names: &DataNames) -> Unlike {
     let mut scores = Vec::new();
     for scored in all {
         for (test, name, _) in scored.test_scores() {
@@ -223,7 +233,7 @@ fn condition_warnings(all: &[Scored], names: &DataNames) -> Vec<String> {
             scores.push((rows_key(test, name), score));
         }
     }
-    score_warnings(scores)
+    unlike_scores(scores)
 }
 
 /// Returns the marks of the test scores that the table has.
@@ -247,7 +257,7 @@ mod tests {
     use fleetune_shared::JobId;
 
     use super::*;
-    use crate::compare::to_csv;
+    use crate::compare::{Contestant, to_csv};
 
     fn test(rows: &str, tokens: u32, value: f64) -> TestScores {
         let conditions =
@@ -304,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_test_score_ranks_unless_fewer_models_have_it() {
+    fn the_newest_test_score_ranks_and_a_validation_does_not() {
         let first = version(1, 0.1, &[test("a", 8, 0.9), test("a", 8, 0.2)]);
         let trained = job(7, 0.3, &[test("a", 8, 0.5)]);
         let (order, found) = compared(&[first.clone(), trained.clone()], None);
@@ -315,12 +325,29 @@ mod tests {
         assert_eq!(compared(&[trained.clone(), tied], None).0, "job:8 job:7");
 
         let all = [first, trained, version(2, 0.2, &[])];
+        let (order, found) = compared(&all, Some("eval_loss"));
+        assert_eq!((&*order, found.is_ranked()), ("model:m@1 model:m@2 job:7", false));
+        assert!(found.warnings[0].contains("`eval_loss` is not comparable"), "{found:?}");
         let (order, found) = compared(&all, None);
-        assert_eq!(order, "model:m@1 model:m@2 job:7");
-        assert!(found.warnings[0].contains("`eval_loss` may not be comparable"), "{found:?}");
-        let (order, found) = compared(&all, Some("exact_match"));
         assert_eq!(order, "job:7 model:m@1 model:m@2");
         assert!(found.warnings[0].contains("was not measured for model:m@2;"), "{found:?}");
+    }
+
+    #[test]
+    fn the_largest_common_test_ranks_and_a_smoke_test_does_not() {
+        let sized = |name, rows, value| {
+            let mut scores = test(name, 8, value);
+            scores.rows = rows;
+            scores
+        };
+        for (few, many) in [("a", "b"), ("b", "a")] {
+            let first = version(1, 0.1, &[sized(many, 60, 0.5), sized(few, 6, 0.9)]);
+            let second = |tests: &[TestScores]| [first.clone(), version(2, 0.2, tests)];
+            let (whole, smoke) = (sized(many, 60, 0.6), sized(few, 6, 0.1));
+            assert_eq!(compared(&second(&[whole.clone(), smoke]), None).0, "model:m@2 model:m@1");
+            assert_eq!(compared(&second(&[whole]), None).0, "model:m@2 model:m@1");
+            assert!(!compared(&second(&[]), None).1.is_ranked());
+        }
     }
 
     #[test]
@@ -366,7 +393,7 @@ mod tests {
             ..validated(number, "eval_errors", errors)
         };
         let all = [with_errors(1, 5.0), with_errors(2, 3.0)];
-        assert_eq!(compared(&all, None).0, "model:m@2 model:m@1");
+        assert_eq!(compared(&all, None).1.goal, SweepGoal::Minimize);
     }
 
     #[test]
@@ -375,7 +402,7 @@ mod tests {
         let (_, found) = compared(&[first(), version(2, 0.1, &[test("a", 64, 0.5)])], None);
         let expected = "the evaluations differ in `max_new_tokens` (8 in model:m@1; 64 in model:m@2), \
                         so `exact_match@test.csv` is not comparable";
-        assert_eq!(found.warnings, [expected]);
+        assert_eq!((&*found.warnings[0], found.is_ranked()), (expected, false));
         let (_, found) = compared(&[first(), version(2, 0.1, &[test("b", 8, 0.5)])], None);
         let tagged = found.metrics.iter().filter(|it| it.name.starts_with("exact_match@test.csv#"));
         assert_eq!(tagged.count(), 2);

@@ -174,6 +174,7 @@ impl Study {
         columns.sort_by_cached_key(|name| {
             (
                 *name != comparison.metric,
+                comparison.unranked.contains(name),
                 Reverse(jobs(name)),
                 order.iter().position(|it| it == name),
             )
@@ -194,7 +195,9 @@ impl Study {
         }
         let mut study = Self::new(columns, configurations(comparison), joined(test_sets));
         let main = comparison.metrics.iter().find(|it| it.name == study.columns[0]);
-        study.tests = study.tested(main.map_or(comparison.goal, |it| it.goal));
+        if !comparison.unranked.contains(&study.columns[0]) {
+            study.tests = study.tested(main.map_or(comparison.goal, |it| it.goal));
+        }
         study
     }
 
@@ -362,6 +365,13 @@ mod tests {
             text.starts_with("r=16 against r=8: acc@t +0.0100 is within the noise (3 and 3 seeds"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn scores_that_are_not_comparable_are_not_tested() {
+        let mut comparison = comparison();
+        comparison.unranked.insert("acc@t".into());
+        assert!(Study::of(&comparison, &[], &[]).tests.is_empty());
     }
 
     #[test]

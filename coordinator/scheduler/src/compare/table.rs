@@ -9,7 +9,7 @@ use super::keys::{self, Settings};
 use super::order::{self, UnknownColumn};
 use super::report::{Comparison, Contestant, Measurement, Row};
 use super::run::WholeRun;
-use super::{metrics, seeds, warnings};
+use super::{metrics, seeds, verdict};
 
 /// Choice of the metric that ranks jobs, and of their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,24 +27,33 @@ pub struct Order {
 pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, UnknownColumn> {
     let (keys, settings) = keys::differences(runs);
     let (mut metrics, measured) = metrics::measure(runs);
-    let ranking = order::ranking(runs, &metrics, order.metric.as_deref())?;
-    metrics.retain(|metric| metric.name != ranking.name);
-    metrics.insert(0, ranking.clone());
+    let asked = order::ranking(runs, &metrics, order.metric.as_deref())?;
     let rows = runs.iter().zip(&settings).zip(measured);
     let jobs: Vec<Row> =
         rows.map(|((run, settings), metrics)| row(run, &keys, settings, metrics)).collect();
+    let (mut unranked, mut warnings) = verdict::of_trainings(runs, &jobs, &metrics, &asked);
+    let (tests, of_tests) = metrics::of_evaluations(runs);
+    unranked.extend(tests);
+    warnings.extend(of_tests);
+    let needs_test = order.metric.is_none() && unranked.contains(&asked.name);
+    let tests = if needs_test { metrics::tests(runs, &metrics) } else { Vec::new() };
+    let ranking = verdict::largest_common_test(tests, &jobs, &unranked).cloned().unwrap_or(asked);
+    metrics.retain(|metric| metric.name != ranking.name);
+    metrics.insert(0, ranking.clone());
     let mut comparison = Comparison {
         groups: seeds::groups(runs, &keys, &settings, &jobs),
-        warnings: warnings::warnings(runs, &keys, &settings, &ranking),
+        warnings,
         metric: ranking.name.clone(),
         goal: ranking.goal,
         keys,
         metrics,
         jobs,
+        unranked,
         has_versions: false,
     };
-    comparison.warnings.extend(metrics::warnings(runs, &ranking));
     order::sort(&mut comparison, runs, order.sort.as_deref())?;
+    let of_order = [verdict::order_warning(&comparison), metrics::no_ranking_warning(&ranking)];
+    comparison.warnings.extend(of_order.into_iter().flatten());
     Ok(comparison)
 }
 

@@ -118,28 +118,60 @@ fn a_switch_that_is_written_as_off_is_shown_so() {
 }
 
 #[test]
-fn other_prompts_are_comparable_and_other_answers_are_not() {
-    let with = |keys| compared(&[run(1, json!({}), &[]), run(2, keys, &[])]);
-    let found = with(json!({"system_prompt": "a", "prompt_template": "{{ a }}"}));
-    assert_eq!((found.keys.len(), found.warnings.len()), (2, 0));
-    assert!(with(json!({"id2label": ["a"]})).warnings[0].contains("`id2label` differ"));
+fn a_prompt_changes_a_loss_and_other_answers_change_a_score() {
+    let (prompt, answers) = (
+        json!({"system_prompt": "a"}),
+        json!({"prompt_template": "{{ a }}", "completion_template": "{{ b }}"}),
+    );
+    let by_loss = |keys| compared(&[run(1, json!({}), &[1.0]), run(2, keys, &[1.0])]);
+    assert!(by_loss(prompt.clone()).warnings[0].contains("differ in `system_prompt`"));
+    assert!(by_loss(json!({"id2label": ["a"]})).warnings[0].contains("differ in `id2label`"));
+    let by_score = |mut keys: Value| {
+        let plain = json!({"predict_with_generate": true, "metric_for_best_model": "exact_match"});
+        keys.as_object_mut().unwrap().extend(plain.as_object().unwrap().clone());
+        compared(&[scored(1, &plain, 0.5, 1.0), scored(2, &keys, 0.5, 1.0)]).is_ranked()
+    };
+    assert_eq!([prompt, answers].map(by_score), [true, false]);
 }
 
 #[test]
 fn a_default_that_depends_on_the_model_is_shown_as_it_was_used() {
-    let with = |keys| compared(&[run(1, json!({}), &[]), run(2, keys, &[])]);
+    let with = |keys| compared(&[run(1, json!({}), &[1.0]), run(2, keys, &[1.0])]);
     assert_eq!(with(json!({"max_length": 512, "dtype": "float32"})).keys, [""; 0]);
     let found = with(json!({"max_length": 128}));
     assert_eq!(json!([found.jobs[0].values, found.warnings]), json!([{"max_length": 512}, []]));
 }
 
 #[test]
-fn keys_that_change_the_meaning_of_the_loss_get_a_warning() {
+fn keys_that_change_the_meaning_of_the_loss_leave_no_ranking() {
     for key in ["beta", "rpo_alpha"] {
-        let runs = [1, 2].map(|id| run(id, json!({"task": "dpo", key: id}), &[1.0]));
-        let expected =
-            format!("the values of `{key}` differ (job 1; job 2), so losses are not comparable");
-        assert_eq!(compared(&runs).warnings, [expected]);
+        let runs = [1, 2].map(|id| run(id, json!({"task": "dpo", key: id}), &[1.0 / id as f64]));
+        let found = compared(&runs);
+        assert_eq!((found.is_ranked(), ids(&found)), (false, vec![1, 2]));
+        let cause = format!("the jobs differ in `{key}` (1.0 in job 1; 2.0 in job 2)");
+        assert!(found.warnings.concat().contains(&cause), "{:?}", found.warnings);
+    }
+}
+
+#[test]
+fn jobs_without_a_common_validation_are_ranked_by_their_largest_common_test() {
+    let evaluation = |name, rows: u8, acc: f64| {
+        let mut job = run(9, json!({}), &[]).job;
+        let (results, count) = ([("acc".to_owned(), acc)].into(), u64::from(rows));
+        job.summary = Some(TrainSummary { results, rows: count, ..TrainSummary::default() });
+        job.inputs = vec![data(name, rows)];
+        EvaluationJob::from(job)
+    };
+    let mut other_rows = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
+    other_rows[1].job.inputs[1] = data("eval/0/e", 3);
+    let unvalidated = |id| run(id, json!({"eval_dataset": null}), &[]);
+    let one_validated = [run(1, json!({}), &[1.0]), unvalidated(2)];
+    for mut runs in [other_rows, one_validated, [1, 2].map(unvalidated)] {
+        runs[0].evaluations = vec![evaluation("few", 6, 0.9), evaluation("many", 60, 0.5)];
+        assert!(!compared(&runs).is_ranked());
+        runs[1].evaluations = vec![evaluation("few", 6, 0.1), evaluation("many", 60, 0.6)];
+        let found = compared(&runs);
+        assert_eq!((&*found.metric, ids(&found)), ("acc@many", vec![2, 1]));
     }
 }
 
@@ -159,16 +191,16 @@ fn a_template_is_not_taken_for_another_model() {
 
 #[test]
 fn files_differ_by_their_contents() {
-    let moved = run(2, json!({"dataset_name": "copy", "eval_dataset": "copy"}), &[]);
-    let same = compared(&[run(1, json!({}), &[]), moved]);
+    let moved = run(2, json!({"dataset_name": "copy", "eval_dataset": "copy"}), &[1.0]);
+    let same = compared(&[run(1, json!({}), &[1.0]), moved]);
     assert_eq!((same.keys.len(), same.warnings.len()), (0, 0));
 
-    let mut edited = run(2, json!({}), &[]);
+    let mut edited = run(2, json!({}), &[1.0]);
     edited.job.inputs[1] = data("eval/0/e", 3);
-    let found = compared(&[run(1, json!({}), &[]), edited]);
+    let found = compared(&[run(1, json!({}), &[1.0]), edited]);
     assert_eq!(found.keys, ["eval_dataset"]);
     assert_ne!(found.jobs[0].values, found.jobs[1].values);
-    assert!(found.warnings[0].starts_with("the validation rows differ (job 1; job 2)"));
+    assert!(found.warnings[0].contains("the rows that `eval_dataset` chose (job 1; job 2)"));
 }
 
 #[test]
@@ -228,8 +260,12 @@ fn a_mean_has_one_complete_job_of_each_seed() {
     assert_eq!(group.metrics["eval_loss"], Spread { n: 3, mean: 2.0, std: Some(1.0) });
     assert_eq!(json!([group.values, group.left_out]), json!([{"r": 8}, [1, 5]]));
 
-    let drawn = |id| run(id, json!({"seed": id, "eval_dataset": null, "test_split_size": 4}), &[]);
-    assert!(compared(&[drawn(1), drawn(2)]).warnings[0].contains("draws its rows by `seed`"));
+    let drawn = |id: u64| {
+        let keys =
+            json!({"seed": id, "eval_dataset": null, "test_split_size": 4, "defaults_edition": 1});
+        run(id, keys, &[1.0])
+    };
+    assert!(compared(&[drawn(1), drawn(2)]).warnings[0].contains("`split_seed` chose"));
     let keys =
         |id: u64| json!({"seed": id, "eval_dataset": null, "test_split_size": 4, "split_seed": 1});
     let once = compared(&[1, 2].map(|id| run(id, keys(id), &[1.0])));
@@ -399,7 +435,7 @@ fn the_record_of_validation_rows_decides_where_all_runs_have_one() {
     };
     let is_warned = |keys, rows| {
         let found = compared(&[recorded(1, json!({}), Some(1)), recorded(2, keys, rows)]);
-        found.warnings.concat().contains("the validation rows differ (job 1; job 2)")
+        !found.is_ranked()
     };
     let limited = || json!({"max_eval_samples": 1000});
     assert_eq!([Some(1), Some(2), None].map(|it| is_warned(json!({}), it)), [false, true, false]);
@@ -439,7 +475,7 @@ fn only_an_earlier_and_a_corrected_score_get_a_warning() {
         warnings([None, Some(long)]),
         "(scored before 0.8.0 in job 1; corrected by 0.8.0 in job 2)",
     );
-    assert!(found.contains(&format!("the rules of `eval_exact_match` differ {sets}")), "{found}");
+    assert!(found.contains(&format!("rules {sets}, so `eval_exact_match` is not")), "{found}");
     assert!(found.contains(&format!("rules {sets}, so `exact_match@quiz` is not")), "{found}");
     for alike in [[None, None], [None, Some(classes)], [Some(&[][..]), Some(long)]] {
         assert_eq!(warnings(alike), "", "{alike:?}");

@@ -77,9 +77,9 @@ function draw(data) {
   ({ comparison, columns: columnNames } = data);
   lines = toLines(data.curves);
   assignColours();
-  const { metric, metrics, goal, jobs, groups } = comparison;
-  $("h1").textContent = `${query.has("sweep") ? `${query.get("sweep")}: ` : ""}${many(jobs.length, "job")} by ${metric}`;
-  $("#about").textContent = `${goal === "maximize" ? "Higher" : "Lower"} is better.${colours.size < jobs.length ? ` The charts show the ${colours.size} jobs that have a colour in the table.` : ""}`;
+  const { metric, metrics, goal, jobs, groups } = comparison, isRanked = !comparison.unranked.includes(metric);
+  $("h1").textContent = `${query.has("sweep") ? `${query.get("sweep")}: ` : ""}${many(jobs.length, "job")}${isRanked ? ` by ${metric}` : ", not ranked"}`;
+  $("#about").textContent = `${isRanked ? `${goal === "maximize" ? "Higher" : "Lower"} is better.` : "They are in the order of their numbers."}${colours.size < jobs.length ? ` The charts show the ${colours.size} jobs that have a colour in the table.` : ""}`;
   $("#band").hidden = lines.every((line) => line.jobs.length === 1);
   fill("#warnings", data.warnings_brief.map((text) => html`<p class="warn">${prose(capital(text))}.</p>`));
   if ($("#metric").options.length !== metrics.length) fill("#metric", metrics.map(({ name }) => name).sort().map((name) => html`<option value="${name}" ${name === metric && html`selected`}>${name}</option>`));

@@ -94,7 +94,7 @@ fn a_reward_file_travels_with_every_kind_of_job() {
         assert_eq!(text.matches("the sandbox ").count(), 1, "{text}");
         assert!(text.contains("the sandbox refused to read or run /"), "{text}");
     }
-    says("compare 1 2", "the values of `rewards` differ");
+    assert_eq!(ann.json("compare 1 2")["keys"], json!(["rewards"]));
     assert_eq!(version("job clone 1"), 7.0);
 
     let scores = |it: Value| json!([it[0]["rewards/version/mean"], it[0]["rewards/reads/mean"]]);
