@@ -10,7 +10,7 @@ async function prepare({ fleetune, recipe, wait }, { training, data }) {
   const scoring = { predict_with_generate: true, eval_max_new_tokens: 4 };
   const { sweep } = fleetune([
     "sweep",
-    recipe("seeded", { ...keys, ...scoring, sweep: { strategy: "grid", parameters } }),
+    recipe("seeded", { ...keys, ...scoring, sweep: { strategy: "grid", metric: "exact_match", parameters } }),
   ]);
   await wait("the sweep with seeds", () => fleetune(["sweep", "show", sweep]).phase === "ended", 120);
   fleetune(["eval", "--sweep", sweep, "--data", data, "--max-new-tokens", "4", "--wait"]);

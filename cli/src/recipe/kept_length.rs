@@ -10,7 +10,7 @@
 //! The learning rate must not fall to 0 in those 16 steps, or the job would learn about half as much.
 //! The rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
 
-use fleetune_scheduler::sweep::length::LENGTH_KEYS;
+use fleetune_scheduler::sweep::length_keys::LENGTH_KEYS;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{Duration, RecipeKeys, Schedule, ScheduleArgs, ScheduleName, Warmup};
 use fleetune_shared::view::JobView;

@@ -6,14 +6,13 @@ use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
     EvalStrategy, Ranking, RecipeError, RecipeKeys, SweepFile, SweepStrategy, SweepValues,
 };
-use fleetune_shared::trial_label::SEED;
 use serde_json::Value;
 
+use super::alike::check_recipe;
 use super::effect::{idle_keys, idle_warning};
-use super::length::length_warning;
+use super::length::check_lengths;
 use super::pruning::check_pruning;
 use super::search::Search;
-use super::seeds::split_warning;
 use super::{SweepError, overlay};
 use crate::state::Values;
 
@@ -32,7 +31,9 @@ pub fn check(file: &RecipeKeys) -> Result<(), SweepError> {
         return Err(SweepError::setting("budget", "allows no trial".into(), "limits above 0"));
     }
     check_values(file, sweep, &search)?;
-    check_conditions(sweep)
+    check_conditions(sweep)?;
+    check_lengths(file, &search)?;
+    check_recipe(file, &search)
 }
 
 fn check_received(file: RecipeKeys) -> Result<(), RecipeError> {
@@ -58,12 +59,6 @@ fn check_ranking(file: &RecipeKeys, sweep: &SweepFile, search: &Search) -> Resul
         return Err(SweepError::Metric { key: metric_key(sweep), found, measured });
     }
     let compares = !matches!(search.strategy, SweepStrategy::Grid | SweepStrategy::Random);
-    if let Some(key) = loss_key(file).filter(|_| compares) {
-        return Err(SweepError::Incomparable(key.into()));
-    }
-    if let Some(key) = reward_key(file).filter(|_| compares) {
-        return Err(SweepError::IncomparableRewards(key.into()));
-    }
     if file.has_rewards() && file.eval_strategy == Some(EvalStrategy::No) {
         return Err(SweepError::NoHeldOutReward("remove `eval_strategy: no`"));
     }
@@ -153,24 +148,6 @@ fn first_swept(file: &RecipeKeys, fact: Fact) -> Option<&'static str> {
     Key::with(fact).map(Key::name).find(|key| file.varies(key))
 }
 
-/// Returns a swept key that changes the loss by which the trials are ranked.
-fn loss_key(file: &RecipeKeys) -> Option<&'static str> {
-    if file.requested_ranking().metric == "eval_loss" {
-        first_swept(file, Fact::Loss)
-    } else {
-        None
-    }
-}
-
-/// Returns a swept key that changes the sum of rewards by which the trials are ranked.
-fn reward_key(file: &RecipeKeys) -> Option<&'static str> {
-    if file.requested_ranking().metric == "eval_reward" {
-        first_swept(file, Fact::RewardSum)
-    } else {
-        None
-    }
-}
-
 /// Returns why a valid sweep will have no best trial, if so.
 pub(crate) fn why_unranked(file: &RecipeKeys) -> Option<&'static str> {
     let is_off =
@@ -229,55 +206,6 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
             "`goal` or `greater_is_better` reverses the usual direction of `{}`, so the worst \
              trial may rank first; remove that key unless you mean this",
             ranking.metric
-        ));
-    }
-    if let Some(key) = loss_key(file) {
-        warnings.push(format!(
-            "the swept `{key}` changes what `eval_loss` measures, so the ranking may mislead; \
-             set `sweep.metric` to a metric that all trials share"
-        ));
-    }
-    if let Some(key) = reward_key(file) {
-        warnings.push(format!(
-            "the swept `{key}` changes what `eval_reward` measures, so the ranking may mislead; \
-             set `sweep.metric` to a metric that all trials share"
-        ));
-    }
-    let sampling = first_swept(file, Fact::Sampling);
-    if let Some(key) = sampling {
-        warnings.push(format!(
-            "`{key}` also changes the answers to validation prompts, so a trial can win without \
-             learning more; compare the trials on equal terms with `fleetune eval --sweep NAME \
-             --data FILE`"
-        ));
-    }
-    if let Ok(search) = Search::of_keys(file) {
-        warnings.extend(length_warning(file, &search));
-    }
-    let is_averaged = !file.averaged_seeds().is_empty();
-    if has_several(file, SEED) && !is_averaged {
-        warnings.push(
-            "the sweep ranks single trials, so the luckiest `seed` wins; `sweep_mean_over_seeds: \
-             true` ranks a grid or a random search by the mean over seeds"
-                .into(),
-        );
-    }
-    warnings.extend(split_warning(file));
-    let mut splits = Key::with(Fact::Split).map(Key::name);
-    let splits = splits.find(|key| file.varies(key) && *key != SEED);
-    let splits = splits.filter(|_| file.test_split_size.is_some());
-    if let Some(key) = splits.or(first_swept(file, Fact::HoldsOut)) {
-        warnings.push(format!(
-            "`{key}` changes the validation rows; set one `eval_dataset`, so that all trials are \
-             scored on the same rows"
-        ));
-    }
-    // A key of tools changes rewards and tasks alike, and gets one warning.
-    let is_new = |key: &&str| ![sampling, reward_key(file)].contains(&Some(*key));
-    if let Some(key) = first_swept(file, Fact::TaskScores).filter(is_new) {
-        warnings.push(format!(
-            "the swept `{key}` changes what the tasks measure, so the ranking may mislead; \
-             compare the trials on equal terms with `fleetune eval --sweep NAME --data FILE`"
         ));
     }
     warnings.extend(idle_keys(file).into_iter().map(idle_warning));

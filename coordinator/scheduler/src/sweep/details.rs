@@ -1,7 +1,8 @@
 //! The fields of a sweep's view that rank its trials.
 
-use fleetune_shared::conditions::Condition;
 use fleetune_shared::overview::stored::Recorded;
+use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
+use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::sweep_view::StoppedTrial;
 use fleetune_shared::{SweepView, job_ranges};
 
@@ -11,12 +12,10 @@ use super::hints::{has_checkpoint, when_changeable};
 use super::length::length_warning;
 use super::pruning::rungs_by_loss;
 use super::search::Search;
-use super::seeds::split_warning;
 use super::stopped::ranked_job;
-use crate::compare::comparable::{
-    TrainingFiles, input_warnings, name_jobs, rules_warning, validation_warning,
-};
-use crate::state::{Job, State, Sweep};
+use crate::compare::comparable::{Unlike, name_jobs};
+use crate::compare::trainings::Training;
+use crate::state::{State, Sweep};
 
 /// Fills the fields that rank the trials. The view must have its losses and idle keys.
 #[must_use]
@@ -31,10 +30,7 @@ pub fn ranked_sweep(state: &State, mut view: SweepView) -> SweepView {
     view.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [
         stop_warning(state, &view.name, &view.stopped_trials),
-        rows_warning(state, &view, seeds.unwrap_or(1)),
-        sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
-        rules_warning(&view.metric, ranked_jobs(state, &view).map(TrainingFiles::of_job)),
-        seeds.and(recipe.as_ref()).and_then(split_warning),
+        conditions_warning(state, &view),
         recipe
             .as_ref()
             .zip(search.as_ref())
@@ -85,36 +81,25 @@ fn stop_warning(state: &State, sweep: &str, stopped: &[StoppedTrial]) -> Option<
     Some(format!("{warning}; `fleetune job resume {jobs}` completes {trials}{when}"))
 }
 
-/// Returns a warning if trials differ in their validation rows. In groups of `seeds` trials, each seed
-/// may have its own.
-fn rows_warning(state: &State, view: &SweepView, seeds: usize) -> Option<String> {
-    (0..seeds).find_map(|seed| {
-        let trials =
-            view.trials.iter().skip(seed).step_by(seeds).filter(|it| it.excluded.is_none());
-        let jobs = trials.filter_map(|trial| state.job(trial.job?)).map(TrainingFiles::of_job);
-        // `top` asks each second, and equal inputs need no hashes.
-        let mut known = jobs.clone().filter_map(|job| Some((job.record_of_rows()?, job.inputs)));
-        let first = known.next()?;
-        if known.all(|other| other == first) {
-            return None;
-        }
-        let rows = |job: TrainingFiles<'_>| (job.id, Condition::exactly(job.validation_rows()));
-        validation_warning(jobs.map(rows).collect())
-    })
-}
-
-/// Returns a warning if the input files of the trials make the ranking `metric` incomparable.
-fn inputs_warning(state: &State, sweep: &Sweep, metric: &str) -> Option<String> {
-    // `top` asks each second, and most sweeps give all trials the same files.
-    if sweep.spec.inputs.len() < 2 {
+/// Returns a warning if the files of the trials show that they were measured differently. A new sweep is
+/// refused for all that its submission shows.
+fn conditions_warning(state: &State, view: &SweepView) -> Option<String> {
+    let ranked = view.trials.iter().filter(|it| it.excluded.is_none());
+    let jobs = ranked.filter_map(|trial| state.job(trial.job?));
+    let (ids, trainings): (Vec<_>, Vec<_>) = jobs.map(|it| (it.id, Training::of_job(it))).unzip();
+    // `top` asks each second, and equal files need no hashes.
+    let have_one_record = |name: &str| {
+        let mut known = trainings.iter().filter(|it| it.has_saved()).map(|it| it.record(name));
+        known.next().is_none_or(|first| known.all(|other| other == first))
+    };
+    if trainings.iter().all(|it| it.inputs == trainings[0].inputs)
+        && [VALIDATION_ROWS_FILE, ScoreRules::FILE].into_iter().all(have_one_record)
+    {
         return None;
     }
-    let ranked = sweep.trials.iter().filter(|trial| trial.excluded.is_none());
-    let jobs = ranked.filter_map(|trial| state.job(trial.job?));
-    let warnings = input_warnings(&Vec::from_iter(jobs.map(|job| (job.id, job.spec.inputs()))));
-    warnings.into_iter().find(|(affected, _)| affected.includes(metric)).map(|(_, text)| text)
-}
-
-fn ranked_jobs<'a>(state: &'a State, view: &'a SweepView) -> impl Iterator<Item = &'a Job> {
-    view.trials.iter().filter(|it| it.excluded.is_none()).filter_map(|it| state.job(it.job?))
+    let all = Vec::from_iter(trainings.iter().map(|it| it.conditions(&view.metric)));
+    let mut unlike = Unlike::default();
+    unlike.check(&view.metric, &ids, &Vec::from_iter(&all));
+    let causes = unlike.warnings("trials").into_iter().reduce(|a, b| format!("{a}; {b}"))?;
+    Some(format!("{causes}; `fleetune eval --sweep NAME --data FILE` scores them on the same test"))
 }

@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn a_parameter_without_an_effect_gets_a_warning() {
         for (keys, parameters, idle) in [
-            ("", "lr: [0.1, 0.2], r: [4], add_tokens: [[a], [b]], warmup_steps: [0.1, 0.2]", ""),
+            ("", "lr: [0.1, 0.2], r: [4], warmup_steps: [0.1, 0.2]", ""),
             ("", "save_steps: [1, 2], r: [4, 8]", "save_steps"),
             ("", "sgd_momentum: {min: 0, max: 0.9}", "sgd_momentum"),
             ("", "sgd_momentum: [0, 0.9], optim: [adafactor, lion, sgd]", ""),
@@ -135,16 +135,22 @@ mod tests {
     }
 
     #[test]
-    fn losses_with_different_meanings_are_not_ranked_silently() {
+    fn added_tokens_have_an_effect() {
+        assert_eq!(idle_keys(&file("", "grid", "add_tokens: [[a], [b]]")), [""; 0]);
+    }
+
+    #[test]
+    fn losses_with_different_meanings_are_refused() {
         for (keys, parameters) in [
             ("task: dpo", "rpo_alpha: [0.1, 0.5, 1]"),
             ("task: kto", "desirable_weight: [1, 2]"),
             ("", "assistant_only_loss: [true, false]"),
         ] {
             let expected = "changes what `eval_loss` measures";
-            let error = check(&file(keys, "tpe", parameters)).unwrap_err().to_string();
-            assert!(error.contains(expected), "{error}");
-            assert!(warnings(&file(keys, "random", parameters)).concat().contains(expected));
+            for strategy in ["tpe", "grid"] {
+                let error = check(&file(keys, strategy, parameters)).unwrap_err().to_string();
+                assert!(error.contains(expected), "{error}");
+            }
         }
     }
 }

@@ -4,12 +4,13 @@ use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
 use fleetune_shared::{SweepPhase, SweepSpec};
 
-use super::TRIALS_MAX;
+use super::alike::check_spec;
 use super::coverage::{Difference, Searched};
 use super::growth::may_grow;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
+use super::{SweepError, TRIALS_MAX};
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, Refusal, State, Sweep, Values};
 
@@ -62,6 +63,9 @@ fn never<T>(why: &str) -> Result<T, String> {
 
 fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
     let search = open_search(state, sweep, now_ms)?;
+    if let Err(SweepError::Incomparable { key, metric, .. }) = check_spec(&sweep.spec, &search) {
+        return never(&format!("its `{key}` changes what `{metric}` measures"));
+    }
     let trials_max =
         search.grown_max.unwrap_or(search.trials_max).saturating_add(sweep.trials_added);
     if trials == 0 || trials_max.saturating_add(trials) > TRIALS_MAX as u64 {

@@ -5,11 +5,10 @@
 
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
 
+use super::SweepError;
 use super::effect::idle_keys;
+use super::length_keys::varied_lengths;
 use super::search::Search;
-
-/// Keys of a recipe that state the length of training.
-pub const LENGTH_KEYS: [&str; 3] = ["num_train_epochs", "max_steps", "total_episodes"];
 
 /// Returns the keys by which the trials of a search reach a rung after different amounts of training.
 pub(super) fn uneven_keys(file: &RecipeKeys, search: &Search) -> Vec<&'static str> {
@@ -17,23 +16,23 @@ pub(super) fn uneven_keys(file: &RecipeKeys, search: &Search) -> Vec<&'static st
     if !halves || search.rungs.len() < 2 {
         return Vec::new();
     }
-    let mut keys = LENGTH_KEYS.to_vec();
-    if file.max_steps.is_some_and(|steps| steps >= 0) {
-        // These set the rows of a step.
-        keys.extend(["per_device_train_batch_size", "gradient_accumulation_steps"]);
-    } else if file.total_episodes.is_none() {
-        // These set the rows of an epoch.
-        keys.extend(["max_samples", "dataset_name"]);
-    }
-    keys.retain(|key| {
-        let listed = file.swept(key).and_then(|values| values.choices());
-        let has_one_value = listed.is_some_and(|values| values.len() == 1);
-        file.varies(key) && !has_one_value && !idle_keys(file).contains(key)
-    });
+    let mut keys = varied_lengths(file);
+    keys.retain(|key| !idle_keys(file).contains(key));
     keys
 }
 
-/// Returns a warning if a search has [`uneven_keys`].
+/// Refuses a search with [`uneven_keys`].
+pub(super) fn check_lengths(file: &RecipeKeys, search: &Search) -> Result<(), SweepError> {
+    uneven_keys(file, search).first().map_or(Ok(()), |key| {
+        Err(SweepError::Values {
+            key: (*key).into(),
+            found: "sets the length of a trial, so pruning would favour long trials".into(),
+            expected: "`strategy: random` or `grid`, which compare all trials at their ends",
+        })
+    })
+}
+
+/// Returns a warning if a stored search has [`uneven_keys`].
 pub(super) fn length_warning(file: &RecipeKeys, search: &Search) -> Option<String> {
     let key = *uneven_keys(file, search).first()?;
     Some(format!(
@@ -44,11 +43,11 @@ pub(super) fn length_warning(file: &RecipeKeys, search: &Search) -> Option<Strin
 
 #[cfg(test)]
 mod tests {
-    use super::super::check::warnings;
+    use super::super::check::check;
     use super::*;
 
     #[test]
-    fn only_rungs_after_different_amounts_of_training_get_a_warning() {
+    fn only_rungs_after_different_amounts_of_training_are_refused() {
         let epochs = "parameters: {epochs: [3, 8, 27]}";
         let rows = "strategy: asha, parameters: {max_samples: [10, 100]}";
         let sets = "strategy: asha, parameters: {dataset_name: [a, b]}";
@@ -57,7 +56,7 @@ mod tests {
         for (keys, sweep, expected) in [
             ("", &*format!("strategy: asha, {epochs}"), Some("num_train_epochs")),
             ("", &format!("strategy: hyperband, {epochs}"), Some("num_train_epochs")),
-            ("", "parameters: {max_steps: {min: 10, max: 90}}", Some("max_steps")),
+            ("", "parameters: {max_steps: {min: 10, max: 90}}", None),
             ("", rows, Some("max_samples")),
             (tied, "strategy: asha, parameters: {r: [4, 8]}", Some("max_steps")),
             ("", epochs, None),
@@ -74,9 +73,20 @@ mod tests {
             let data = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
             let file = RecipeKeys::read(&format!("{data}\n{keys}\nsweep: {{{sweep}}}")).unwrap();
             assert!(Search::of_keys(&file).is_ok(), "{sweep}");
-            let warning = warnings(&file).into_iter().find(|it| it.contains("`strategy: random`"));
-            let key = warning.as_ref().and_then(|it| it.split('`').nth(1));
+            let error = check(&file).err().map(|error| error.to_string());
+            let key = error.as_ref().and_then(|it| it.split('`').nth(1));
             assert_eq!(key, expected, "{keys}; {sweep}");
         }
+    }
+
+    #[test]
+    fn a_range_of_epochs_is_searched_at_random_unless_it_was_stored_with_pruning() {
+        let strategy = |keys: &str| {
+            let sweep = "sweep: {parameters: {num_train_epochs: {min: 1, max: 9}}}";
+            let text = format!("model_name_or_path: m\ndataset_name: d\n{keys}\n{sweep}");
+            Search::of_keys(&RecipeKeys::read(&text).unwrap()).unwrap().strategy
+        };
+        assert_eq!(strategy(""), SweepStrategy::Random);
+        assert_eq!(strategy("defaults_edition: 1"), SweepStrategy::Asha);
     }
 }

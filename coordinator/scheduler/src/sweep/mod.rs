@@ -10,6 +10,7 @@
 //! All of them are pure functions. Random numbers depend only on the sweep's seed, the trial and the
 //! purpose.
 
+mod alike;
 pub mod check;
 pub mod control;
 pub(crate) mod coverage;
@@ -23,7 +24,8 @@ pub mod growth;
 pub mod halving;
 mod hints;
 pub mod importance;
-pub mod length;
+mod length;
+pub mod length_keys;
 pub(crate) mod limits;
 mod normal;
 mod population;
@@ -112,16 +114,18 @@ pub enum SweepError {
         "recipe: the sweep has {0} trials, expected 1 to {TRIALS_MAX}; take fewer values, or `strategy: random` with `max_trials`"
     )]
     TooMany(u128),
-    /// Losses of different trials cannot be compared.
+    /// The trials would not measure the same thing.
     #[error(
-        "recipe: sweep key `{0}` changes what `eval_loss` measures, so its trials cannot be ranked by it; set `sweep.metric`, or compare them yourself with `strategy: grid` or `random`"
+        "recipe: sweep key `{key}` changes what `{metric}` measures, so its trials cannot be ranked by it; {remedy}"
     )]
-    Incomparable(String),
-    /// Rewards of different trials cannot be compared.
-    #[error(
-        "recipe: sweep key `{0}` changes what `eval_reward` measures, so its trials cannot be ranked by it; set `sweep.metric` to `eval_rewards/NAME/mean` of a reward that all trials share, or compare them yourself with `strategy: grid` or `random`"
-    )]
-    IncomparableRewards(String),
+    Incomparable {
+        /// Name of the key.
+        key: String,
+        /// Metric that ranks the trials.
+        metric: String,
+        /// Changes that make the values comparable.
+        remedy: String,
+    },
     /// A sweep of a task with rewards has no evaluations.
     #[error(
         "recipe: a sweep with `rewards` is ranked by the reward on validation prompts, because its training loss says nothing; {0}"

@@ -11,6 +11,7 @@ use fleetune_shared::trial_label::SEED;
 use serde_json::{Value, json};
 
 use super::halving::fractions;
+use super::length_keys::varied_lengths;
 use super::random::RandomStream;
 use super::seeds::Seeds;
 use super::space::{Domain, Point};
@@ -102,7 +103,8 @@ impl Search {
         let strategy = sweep.strategy.unwrap_or(match sweep.parameters.values().all(is_list) {
             true => SweepStrategy::Grid,
             false if seeds.are_averaged() => SweepStrategy::Random,
-            false => SweepStrategy::Asha,
+            false if varied_lengths(file).is_empty() => SweepStrategy::Asha,
+            false => file.default_since(2, SweepStrategy::Random, SweepStrategy::Asha),
         });
         let parameter = |(key, values): (&String, &SweepValues)| {
             check_condition(key, values, sweep)?;

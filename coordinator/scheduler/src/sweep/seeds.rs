@@ -7,17 +7,6 @@ use serde_json::Value;
 use super::SweepError;
 use crate::state::Values;
 
-/// Returns a warning if the seeds of a sweep hold out different rows.
-pub(super) fn split_warning(file: &RecipeKeys) -> Option<String> {
-    let splits = file.test_split_size.is_some() || file.swept("test_split_size").is_some();
-    let has_own_seed = file.split_seed.is_some() || file.swept("split_seed").is_some();
-    (splits && !has_own_seed && file.varies(SEED)).then(|| {
-        "`seed` changes the validation rows, so the spread over seeds includes the noise of the \
-         split; `split_seed: 42` or one `eval_dataset` measures all seeds on the same rows"
-            .to_owned()
-    })
-}
-
 /// Listed seeds; none if the sweep ranks single trials.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Seeds(Vec<Value>);
@@ -25,17 +14,17 @@ pub(super) struct Seeds(Vec<Value>);
 impl Seeds {
     /// Returns the seeds of a recipe with this `sweep`.
     pub(super) fn of(file: &RecipeKeys, sweep: &SweepFile) -> Result<Self, SweepError> {
-        if file.sweep_mean_over_seeds != Some(true) {
+        let seeds = file.averaged_seeds();
+        if seeds.is_empty() && file.sweep_mean_over_seeds != Some(true) {
             return Ok(Self(Vec::new()));
         }
-        let seeds = file.averaged_seeds();
         let repeats = (1..seeds.len()).any(|index| seeds[..index].contains(&seeds[index]));
         let mut conditions = sweep.parameters.values().filter_map(SweepValues::when);
         let is_conditional = file.swept(SEED).and_then(SweepValues::when).is_some()
             || conditions.any(|when| when.contains_key(SEED));
         if seeds.len() < 2 || repeats || is_conditional {
             let expected = "two or more different seeds outside any `when`, such as \
-                            `seed: [1, 2, 3]`, for `sweep_mean_over_seeds`";
+                            `seed: [1, 2, 3]`, or `sweep_mean_over_seeds: false`";
             let found = "has no plain list of seeds".into();
             return Err(SweepError::setting("parameters", found, expected));
         }
@@ -43,18 +32,19 @@ impl Seeds {
             && !matches!(strategy, SweepStrategy::Grid | SweepStrategy::Random)
         {
             let found = format!("is {strategy:?}").to_lowercase();
-            let expected = "grid or random with `sweep_mean_over_seeds`";
+            let expected =
+                "grid or random for a mean over seeds, or `sweep_mean_over_seeds: false`";
             return Err(SweepError::setting("strategy", found, expected));
         }
         if sweep.sampler == Some(SweepSampler::Tpe) {
-            let expected = "random with `sweep_mean_over_seeds`";
+            let expected = "random for a mean over seeds, or `sweep_mean_over_seeds: false`";
             return Err(SweepError::setting("sampler", "is tpe".into(), expected));
         }
         if let Some(trials) = sweep.max_trials
             && !trials.is_multiple_of(seeds.len() as u64)
         {
             let found = format!("is {trials} with {} seeds", seeds.len());
-            let expected = "a multiple of the seeds with `sweep_mean_over_seeds`";
+            let expected = "a multiple of the seeds, or `sweep_mean_over_seeds: false`";
             return Err(SweepError::setting("max_trials", found, expected));
         }
         Ok(Self(seeds.to_vec()))

@@ -7,6 +7,7 @@ use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::{JobSpec, SweepSpec};
 use serde_json::json;
 
+use super::alike::check_spec;
 use super::check::check;
 use super::search::Search;
 use super::{SweepError, Trial, Values, trial, trial_job};
@@ -33,6 +34,10 @@ pub(crate) fn jobs_to_check(
     let file = &spec.recipe;
     let search = check(file).and_then(|()| Search::of_keys(file));
     let search = search.map_err(|error| error.to_string())?;
+    // With one set of files, the check of the recipe has decided.
+    if spec.inputs.len() > 1 {
+        check_spec(spec, &search).map_err(|error| error.to_string())?;
+    }
     let affects = |key: &Key| key.affects_check() || key.topic() == Topic::Placement;
     let mut seen = BTreeSet::new();
     let visited = build_all(&search, |number, values| {

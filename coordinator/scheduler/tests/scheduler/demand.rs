@@ -27,7 +27,7 @@ fn sweeping(sweep: &str) -> Fleet {
     fleet
 }
 
-const SIX: &str = "parameters: {seed: [1, 2, 3, 4, 5, 6]}";
+const SIX: &str = "parameters: {save_steps: [1, 2, 3, 4, 5, 6]}";
 
 #[test]
 fn jobs_count_for_the_gpus_that_could_run_them() {

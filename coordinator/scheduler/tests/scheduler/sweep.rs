@@ -1,9 +1,11 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
 
+mod alike;
 mod control;
 mod draws;
 mod ends;
 mod growth;
+mod names;
 mod progress;
 mod pruning;
 mod ranking;
@@ -101,8 +103,6 @@ fn trials_are_compared_on_rows_held_out_for_all_of_them() {
     assert_eq!(prepare(&mut recipe), Ok(true));
     assert_eq!(recipe.test_split_size, Some(0.05));
     assert_eq!(prepare(&mut recipe), Ok(false));
-    let mut beta = file("{strategy: asha, parameters: {beta: [0.1, 0.2]}}");
-    assert_eq!(prepare(&mut beta), Err(SweepError::Incomparable("beta".into())));
 }
 
 /// A fleet that computes invented losses: those of better learning rates fall faster.
@@ -358,7 +358,7 @@ fn invalid_and_too_large_trials_do_not_count() {
     assert!(excluded.iter().any(|why| why.contains("`r` is 0, expected")), "{excluded:?}");
     assert!(found.best().is_some());
 
-    let name = simulation.begin("{parameters: {r: [0], seed: [1, 2, 3, 4, 5]}}");
+    let name = simulation.begin("{parameters: {r: [0], save_steps: [1, 2, 3, 4, 5]}}");
     let found = simulation.finish(&name, false);
     assert!(found.trials.len() < 5, "{found:?}");
     assert!(found.note.as_ref().unwrap().contains("`r` is 0"));
@@ -464,6 +464,8 @@ fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
         ),
         (&format!("{{metric: rewards/one/mean, {two}}}"), "or `eval_rewards/two/mean`"),
         (&format!("{{strategy: asha, {weights}}}"), "changes what `eval_reward` measures"),
+        (&format!("{{{weights}}}"), "set `sweep.metric: eval_rewards/one/mean`"),
+        ("{parameters: {temperature: [0.5, 1]}}", "`temperature` changes what"),
     ] {
         let error = prepared(keys).expect_err(keys);
         assert!(error.contains(expected), "{keys}: {error}");
@@ -471,10 +473,6 @@ fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
     let named = format!("{{strategy: asha, metric: rewards/one/mean, {weights}}}");
     assert_eq!(prepared(&named), Ok(String::new()));
     assert_eq!(prepared("{strategy: asha, parameters: {beta: [0, 0.1]}}"), Ok(String::new()));
-    assert!(prepared(&format!("{{{weights}}}")).unwrap().contains("ranking may mislead"));
-    assert!(
-        prepared("{parameters: {temperature: [0.5, 1]}}").unwrap().contains("validation prompts")
-    );
     let unprepared = check(&grpo("{parameters: {r: [1]}}"));
     assert!(unprepared.unwrap_err().to_string().contains("set `eval_dataset` or"));
 }
@@ -487,7 +485,7 @@ fn likely_mistakes_get_a_warning() {
         warned("{parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}").contains("log_uniform")
     );
     assert!(warned("{goal: maximize, parameters: {r: [1]}}").contains("reverses"));
-    assert!(warned("{parameters: {seed: [1, 2]}}").contains("validation rows"));
+    assert!(warned("{parameters: {seed: [1, 2]}}").is_empty());
 }
 
 #[test]

@@ -10,7 +10,8 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SweepFile {
-    /// Search strategy. Default `grid` if all parameters are lists, else `asha`.
+    /// Search strategy. Default `grid` if all parameters are lists. Otherwise `random` if the trials
+    /// differ in their length or are averaged over seeds, else `asha`.
     ///
     /// If a trial diverges under `asha` or `hyperband`, the next best continues instead.
     #[serde(default, alias = "method", skip_serializing_if = "Option::is_none")]

@@ -68,8 +68,11 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     let models = [demo_asset("model"), fixture("models/tiny-llama")];
     let sandbox = &fleet(&json!({"model_name_or_path": models, "seed": [1, 2]}));
     write(sandbox, "study.yaml", PIPELINE);
-    let said = text(sandbox, "pipeline study.yaml --wait", 0);
-    assert_has(&said, "the tokenizers differ");
+    let refusal = text(sandbox, "pipeline study.yaml --wait", 1);
+    assert_has(&refusal, "`model_name_or_path` changes what `eval_loss` measures");
+    let by_score = "--set grid:predict_with_generate=true --set grid:eval_max_new_tokens=4 \
+                    --set grid:metric_for_best_model=exact_match";
+    let said = text(sandbox, &format!("pipeline study.yaml --wait {by_score}"), 0);
     assert!(!said.contains("the evaluations differ"), "{said}");
 
     let jobs = sandbox.json(&["job", "list", "--all"]).unwrap();

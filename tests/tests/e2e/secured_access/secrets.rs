@@ -181,7 +181,13 @@ fn no_other_user_card_notification_metric_or_log_gets_a_secret() {
     lab.says(ann, "submit r.json --wait --set seed=1");
     let mut grid: Value = serde_json::from_slice(&fs::read(home.path("r.json")).unwrap()).unwrap();
     grid["name"] = "grid".into();
-    grid["sweep"] = json!({"parameters": {"rewards": [lab.rewards("b"), lab.rewards("c")]}});
+    // The trials need one reward in common, which ranks them.
+    let rewards = ["b", "c"].map(|mode| {
+        let mut rewards = lab.rewards(mode);
+        rewards.as_array_mut().unwrap().push("json".into());
+        rewards
+    });
+    grid["sweep"] = json!({"metric": "rewards/json/mean", "parameters": {"rewards": rewards}});
     fs::write(home.path("grid.json"), grid.to_string()).unwrap();
     lab.says(ann, "sweep grid.json --wait");
     lab.says(ann, "pipeline p.yaml --name flow --wait");

@@ -114,7 +114,7 @@ fn later_stages_and_trials() {
         lab.write("pipeline.json", json!({"name": "p", "stages": stages}).to_string());
         refuse(&lab, "pipeline pipeline.json", cause);
     }
-    let mut file = recipe("eval_dataset=more.jsonl");
+    let mut file = recipe("eval_dataset=more.jsonl eval_strategy=no");
     file["sweep"] = json!({"parameters": {"max_length": [64, 16]}});
     lab.write("sweep.json", file.to_string());
     refuse(&lab, "sweep sweep.json", "rows.jsonl");

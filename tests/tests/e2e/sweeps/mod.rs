@@ -1,5 +1,6 @@
 //! Sweeps on a fleet of three GPUs of different size, while processes are killed.
 
+mod alike;
 pub(crate) mod commands;
 mod control;
 mod length;

@@ -172,7 +172,7 @@ mod tests {
             ("max_trials: 4", &["r=2", "sweep.max_trials=4"], 4),
             ("max_trials: 4, strategy: random", &["r=2"], 4),
         ] {
-            let sweep = format!("{{{settings}, parameters: {{r: [4, 8], seed: [1, 2]}}}}");
+            let sweep = format!("{{{settings}, parameters: {{r: [4, 8], save_steps: [1, 2]}}}}");
             assert_eq!(extended(&sweep, pairs).unwrap()["max_trials"], expected, "{settings}");
         }
     }

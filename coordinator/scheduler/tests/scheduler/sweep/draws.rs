@@ -140,5 +140,5 @@ fn one_job_stands_for_all_that_differ_only_in_the_learning_rate() {
         .jobs
     };
     assert_eq!(Vec::from_iter(jobs("").into_iter().map(|job| job.name)), ["s-1"]);
-    assert_eq!(jobs(", max_length: [32, 64], r: [2, 4]").len(), 4);
+    assert_eq!(jobs(", per_device_train_batch_size: [2, 4], r: [2, 4]").len(), 4);
 }

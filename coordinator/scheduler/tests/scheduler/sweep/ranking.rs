@@ -64,15 +64,16 @@ fn a_grid_and_a_random_search_rank_complete_groups_by_their_mean() {
 }
 
 #[test]
-fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
+fn seeds_rank_by_their_mean_unless_that_is_turned_off_or_the_sweep_is_stored() {
     let grid = "{parameters: {learning_rate: [1e-4, 2e-4, 3e-4], seed: [7, 1]}}";
-    let mut simulation = Simulation::new(0);
-    simulation.begin(grid);
-    let sweep = simulation.scored(&LOSSES);
-    assert_eq!(sweep.best_value, Some(0.25));
-    assert_eq!(simulation.referred_job(), sweep.trials[0].job);
-    assert!(warnings(&spec(grid).recipe).concat().contains("`sweep_mean_over_seeds: true`"));
-    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")).recipe), [""; 0]);
+    for (keys, best) in [("", 2), ("sweep_mean_over_seeds: false", 0), ("defaults_edition: 1", 0)] {
+        let sweep = format!("{grid}\n{keys}");
+        let mut simulation = Simulation::new(0);
+        simulation.begin(&sweep);
+        let found = simulation.scored(&LOSSES);
+        assert_eq!(simulation.referred_job(), found.trials[best].job, "{keys}");
+        assert_eq!(warnings(&spec(&sweep).recipe), [""; 0]);
+    }
 }
 
 #[test]

@@ -59,8 +59,10 @@ fn files_of(job: JobId, kind: ArtifactKind, step: u64) -> Artifact {
     Artifact { kind, ..saved }
 }
 
-/// Returns a grid of two rates with two seeds, followed by other `keys` of the recipe.
+/// Returns a grid of two rates with two seeds, followed by other `keys` of the recipe. Without any, it
+/// ranks single trials.
 fn grid(keys: &str) -> String {
+    let keys = if keys.is_empty() { "sweep_mean_over_seeds: false" } else { keys };
     format!(
         "{{max_concurrent: 1, parameters: {{learning_rate: [1e-4, 2e-4], seed: [1, 2]}}}}\n{keys}"
     )
@@ -253,7 +255,7 @@ impl Lab {
             "{case}"
         );
 
-        let served = match resolve(self.state(), &Admin, &format!("sweep:{name}")) {
+        let served = match resolve(self.state(), &Admin, &format!("sweep:{name}:first")) {
             Err(NameError::NoBestTrial) => None,
             found => Some(found.unwrap().job),
         };
@@ -445,16 +447,6 @@ fn the_entries_of_a_release_neither_exclude_nor_replace_a_stopped_trial() {
     lab.repeat(JobId(1));
     assert_eq!(lab.state().sweep("s"), before.as_ref());
     assert_eq!(lab.best("s"), Some(JobId(1)));
-}
-
-#[test]
-fn a_spread_over_seeds_says_when_it_includes_the_split() {
-    for (key, count) in [("", 1), ("split_seed: 42", 0)] {
-        let keys = format!("{MEAN}\n{key}");
-        let shown = with_short_trial(&keys, End::Finish, true).shown("s").warnings();
-        assert_eq!(shown.iter().filter(|it| it.contains("`split_seed")).count(), count);
-        assert_eq!(shown, warnings(&spec(&grid(&keys)).recipe));
-    }
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn enqueue(state: &mut State, count: u64) {
         let number = pair % TRIALS_PER_SWEEP;
         if number == 0 {
             let (name, user) = (sweep.clone(), typical.user.clone());
-            let recipe = recipe("sweep: {parameters: {seed: [1, 2]}}").keys().clone();
+            let recipe = recipe("sweep: {parameters: {seed: [1]}}").keys().clone();
             let spec = SweepSpec { name, user, recipe, inputs: Vec::new(), dtype_for: None };
             apply(Command::StartSweep { request: request(), spec: Box::new(spec), now_ms });
         }
