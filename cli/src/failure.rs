@@ -162,6 +162,8 @@ struct ErrorJson<'a> {
     ///
     /// `refused`: For jobs that fit no GPU, a list with the `name` and
     /// [the numbers](#why-a-job-waits) of each.
+    ///
+    /// `commands`: For data that `init` can read in several ways, the complete command for each.
     message: &'a str,
     hint: Option<&'a str>,
     #[serde(flatten)]

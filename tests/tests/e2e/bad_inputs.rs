@@ -284,6 +284,7 @@ fn a_file_that_is_read_twice_gets_its_warning_once() {
     let data = fixture("../../engine/data/tests/fixtures/files/saved/binary.parquet");
     let mut init = command(PROGRAM);
     init.arg("init").arg(demo_asset("model")).arg(data).args(["--vram", "8GiB", "--out", "-"]);
+    init.args(["--prompt-column", "question"]);
     let notes = String::from_utf8(init.output().unwrap().stderr).unwrap();
     assert_eq!(notes.matches("column `scan` has bytes that are not UTF-8").count(), 1, "{notes}");
 }

@@ -155,10 +155,5 @@ fn local_mistakes_get_their_remedy() {
     ] {
         refuses(&lab, line, part);
     }
-    let (init, warning) = ("init base labels.jsonl", "without the columns `body`, `label`");
-    says_once(&lab, init, warning);
-    std::fs::remove_file(lab.path("recipe.yaml")).unwrap();
-    let notes = notes(&lab, &format!("{init} --set completion_template={{{{label}}}}"));
-    assert!(!notes.contains(warning), "{notes}");
     refuses(&lab, "train run.json --out base", "that the command also reads");
 }

@@ -77,7 +77,11 @@ fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
         ("classes", "image:image label:answer", "exact_match"),
         ("captioned", "file_name:image text:answer", "rougeL"),
         ("shapes/asked.csv", "image:image question:prompt answer:answer", "normalized_match"),
-        ("shapes/noted.csv", "photo:image note:prompt label:answer", "exact_match"),
+        (
+            "shapes/noted.csv --prompt-column note",
+            "photo:image note:prompt label:answer",
+            "exact_match",
+        ),
         (
             "shapes/noted.csv --prompt-column photo",
             "photo:image note:left_out label:answer",
@@ -165,24 +169,25 @@ fn images_that_the_model_cannot_see_are_refused_or_named() {
     assert!(error.contains("convert it") && !error.contains("paths are relative"), "{error}");
 
     table(&lab, "posts.csv", "image,text,label", |n, it| format!("{it},post {n},{}", n % 2));
-    let output = lab.0.cli(&["init", "base", "shapes/posts.csv", "--vram", "8GiB", "--out", "-"]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("only the text is learned"), "{said}");
+    let error = init(&lab, "base shapes/posts.csv").unwrap_err();
+    assert!(error.contains("no vision tower") && error.contains("--prompt-column text"), "{error}");
+    let written = init(&lab, "base shapes/posts.csv --prompt-column text").unwrap();
+    assert_eq!(roles(&written), "image:left_out text:prompt label:answer");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_typed_command_asks_for_the_image_folder_and_a_script_does_not() {
+fn a_typed_command_asks_for_the_image_folder_and_a_script_fails() {
     let lab = lab();
     fs::create_dir(lab.path("shapes/thumbs")).unwrap();
     fs::copy(lab.path("shapes/images/000.png"), lab.path("shapes/thumbs/000.png")).unwrap();
     table(&lab, "bare.csv", "image,label", |n, _| format!("000.png,{}", n % 2));
     let line = format!("'{PROGRAM}' init idefics3 shapes/bare.csv --vram 8GiB --overwrite");
-    for (line, folder) in [(format!("exec {line}"), "thumbs"), (format!("{line}; exit"), "images")]
-    {
-        let (is_done, screen) = in_terminal(&lab, &line, &[ENTER, ("Enter accepts", "j\n")]);
-        assert!(is_done, "{screen}");
-        let recipe = fs::read_to_string(lab.path("recipe.yaml")).unwrap();
-        assert!(recipe.contains(&format!("image_folder: {folder}")), "{recipe}");
-    }
+    let (is_done, screen) = in_terminal(&lab, &format!("{line}; exit"), &[]);
+    assert!(!is_done && screen.contains("image_folder=thumbs"), "{screen}");
+    let steps = [ENTER, ("Enter accepts", "j\n")];
+    let (is_done, screen) = in_terminal(&lab, &format!("exec {line}"), &steps);
+    assert!(is_done, "{screen}");
+    let recipe = fs::read_to_string(lab.path("recipe.yaml")).unwrap();
+    assert!(recipe.contains("image_folder: thumbs"), "{recipe}");
 }

@@ -1,9 +1,10 @@
 //! The questions of `init`, in a pseudo-terminal and without one.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use fleetune_tests::{command, fixture};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::lab::Lab;
 use crate::PROGRAM;
@@ -39,16 +40,14 @@ fn answers_in_a_terminal_give_the_recipe_of_their_flags() {
     let lab = lab();
     let pairs = "--set task=dpo --set dataset_columns.chosen=gut \
         --set dataset_columns.rejected=schlecht --prompt-column frage";
-    let as_table = [ENTER, ("to write?", "jj\n"), ("read?", "j \n")];
-    let as_pairs =
-        [ENTER, ("to write?", "jjj\n"), ("better?", "j\n"), ("worse?", "j\n"), ("read?", " \n")];
+    let as_table = [ENTER, ("to write?", "j\n"), ("read?", " \n")];
+    let as_pairs = [ENTER, ("to write?", "jjj\n"), ("better?", "\n")];
     for (steps, flags) in
         [(&as_table[..], "--answer-column gut --prompt-column frage"), (&as_pairs[..], pairs)]
     {
         let (is_done, screen) = in_terminal(&lab, &format!("exec \"$0\" {INIT}"), steps);
         assert!(is_done && screen.contains("in pen 0 | in pen 1"), "{screen}");
         assert!(screen.contains("in pen 0<|im_end|>") && screen.contains('⟦'), "{screen}");
-        assert!(!screen.contains("confirm that"), "{screen}");
         let answered = fs::read_to_string(lab.path("recipe.yaml")).unwrap();
         assert_eq!(lab.run(&format!("{INIT} {flags}")).unwrap()["text"], answered.trim_end());
     }
@@ -56,7 +55,23 @@ fn answers_in_a_terminal_give_the_recipe_of_their_flags() {
 
 #[test]
 #[ignore = "slow"]
-fn scripts_and_unattended_terminals_get_the_guess_and_its_flags() {
+fn each_command_of_a_refusal_writes_another_recipe() {
+    let lab = lab();
+    let error: Value = serde_json::from_str(&lab.run(INIT).unwrap_err()).unwrap();
+    assert!(!lab.path("recipe.yaml").exists());
+    let commands = error["commands"].as_array().unwrap();
+    let recipes = BTreeSet::from_iter(commands.iter().map(|command| {
+        let line = command.as_str().unwrap().replacen("fleetune", "\"$0\"", 1);
+        let (is_done, screen) = in_terminal(&lab, &line, &[]);
+        assert!(is_done, "{line}: {screen}");
+        fs::read_to_string(lab.path("recipe.yaml")).unwrap()
+    }));
+    assert!(recipes.len() > 2 && recipes.len() == commands.len(), "{error:#}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn scripts_and_unattended_terminals_fail_with_the_commands() {
     let lab = lab();
     for (line, waits) in [
         (format!("\"$0\" {INIT}; exit $?"), false),
@@ -65,7 +80,9 @@ fn scripts_and_unattended_terminals_get_the_guess_and_its_flags() {
         (format!("exec \"$0\" {INIT}"), true),
     ] {
         let (is_done, screen) = in_terminal(&lab, &line, &[]);
-        assert!(is_done && screen.contains("with --answer-column schlecht"), "{line}: {screen}");
+        let flags = "--answer-column gut --prompt-column frage";
+        assert!(!is_done && screen.contains(flags), "{line}: {screen}");
+        assert!(!lab.path("recipe.yaml").exists(), "{line}");
         assert_eq!(screen.contains(ENTER.0), waits, "{line}: {screen}");
     }
 }
@@ -117,13 +134,29 @@ fn the_folder_of_scans_and_a_second_transcript_are_open_questions() {
     let image = fs::read(fixture("vision/pixels/alpha.png")).unwrap();
     let rows: String = (0..12).map(|n| format!("a.png,sender {n},from {n}\n")).collect();
     lab.write("scans/rows.csv", format!("image,ground_truth,target_sequence\n{rows}"));
-    for (folder, is_guess) in [("first", false), ("second", true)] {
+    for (folder, is_open) in [("first", false), ("second", true)] {
         lab.write(&format!("scans/{folder}/a.png"), &image);
-        let output =
-            lab.0.cli(&["init", "idefics3", "scans/rows.csv", "--vram", "8GiB", "--out", "-"]);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(String::from_utf8_lossy(&output.stdout).contains("image_folder: "), "{said}");
-        assert!(said.contains("the prompt `ground_truth` is a guess"), "{said}");
-        assert_eq!(said.contains("image_folder=second"), is_guess, "{said}");
+        let error = lab.run("init idefics3 scans/rows.csv --vram 8GiB --out -").unwrap_err();
+        assert!(error.contains("should read `ground_truth`"), "{error}");
+        assert_eq!(error.contains("image_folder=second"), is_open, "{error}");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_answer_is_cut_and_most_rows_are_not_dropped_unasked() {
+    let lab = Lab::new();
+    let answer = |n: usize| if n == 7 { "word ".repeat(60) } else { format!("pen {n}") };
+    let rows: String = (0..200).map(|n| format!("is {n},{}\n", answer(n))).collect();
+    lab.write("asked.csv", format!("instruction,output\n{rows}"));
+    let init = "init base asked.csv --vram 8GiB --overwrite";
+    for (keys, dropped) in [("", 0), ("--set max_length=96", 1)] {
+        lab.run(&format!("{init} {keys}")).unwrap();
+        let stats = &lab.run("data check recipe.yaml").unwrap()["stats"];
+        assert_eq!([&stats["truncated"], &stats["dropped"]], [0, dropped], "{keys}");
+    }
+    let rows: String = (0..20).map(|n| format!("is {n},{}\n", answer(n.min(7)))).collect();
+    lab.write("asked.csv", format!("instruction,output\n{rows}"));
+    let error = lab.run(&format!("{init} --set max_length=96")).unwrap_err();
+    assert!(error.contains("13 of 20 rows") && error.contains("over_length=drop"), "{error}");
 }

@@ -225,7 +225,7 @@ fn kind_of_text(column: &Column) -> Kind {
 }
 
 /// Returns whether a column has SQL or programs.
-pub(super) fn has_code(column: &Column) -> bool {
+fn has_code(column: &Column) -> bool {
     let is_program = |cell: &Value| {
         let text = text_of(cell).to_lowercase();
         text.starts_with("select ") && text.split_whitespace().any(|word| word == "from")

@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeKeys, RowLayout}
 use serde_json::json;
 
 use super::answer::{Answer, Kind};
-use super::choice::{Basis, Choice, Role, Usage};
+use super::choice::{Choice, Role, Usage};
 use super::table::{Column, Row, Table};
 use super::words;
 
@@ -25,7 +25,7 @@ pub(super) fn choice<'a>(
     given: &RecipeKeys,
     reader: &RowReader,
 ) -> Choice<'a> {
-    let mut choice = Choice { basis: Basis::AsWritten, format, ..Choice::default() };
+    let mut choice = Choice { format, ..Choice::default() };
     let mut layout = reader.layout().clone();
     let names_answer = given.completion_template.is_some() || given.id2label.is_some();
     let is_described = names_answer

@@ -64,21 +64,8 @@ pub(super) struct Usage {
     pub(super) reason: String,
 }
 
-/// Source of a choice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Basis {
-    /// The format of the rows, or keys that describe them.
-    AsWritten,
-    /// Flags, names or values.
-    #[default]
-    Evidence,
-    /// Only the order or the length of the columns.
-    Guess,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Choice<'a> {
-    pub(super) basis: Basis,
     /// Format of rows that are read as written.
     pub(super) format: Option<DataFormat>,
     /// Columns that training reads beside any prompt, such as `system`.

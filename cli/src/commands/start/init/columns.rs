@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   flags, keys ─▶ a known format? ─▶ as_written
-//!                        └─▶ the answer (guess) ─▶ none: plain text
-//!                                  └─▶ each other column (roles) ─▶ keys
+//!                        └─▶ the answer (known) ─▶ each other column (roles) ─▶ keys
+//!                                  └─ uncertain ─▶ a question (readings) ◀─┘
 //! ```
 
 use clap::Args;
@@ -14,35 +14,37 @@ use fleetune_shared::recipe::{DataFormat, RecipeKeys};
 use serde_json::json;
 
 use super::answer::Answer;
-use super::choice::{Basis, Choice, Role, Usage, unclear};
-use super::guess::{self, Found};
+use super::choice::{Choice, Role, Usage, unclear};
+use super::known::{self, Found};
+use super::question::Undecided;
+use super::readings::{self, Readings};
 use super::roles::Task;
 use super::table::{Column, Row, Table, is_list, names};
-use super::{as_written, header, options, words};
+use super::{as_written, header, raw_data, words};
 use crate::Failure;
 
 /// Columns that the user has chosen.
 #[derive(Debug, Default, Args)]
 pub(super) struct ColumnArgs {
-    /// Column that the model reads; repeat it for several [default: all with text]
+    /// Column that the model reads; repeat it for several [default: found by names]
     ///
-    /// The default leaves out metadata such as ids, times, places and user names, explanations,
-    /// other answers, and columns that are nearly empty. A `question` gets its passage and its
-    /// options: columns such as `A` to `D`, or a list `choices`. A `system` column with sentences
-    /// is the system message. A model with a vision tower also sees the column with images.
+    /// The default takes the columns with a name such as `text`, `question`, `context` or `title`,
+    /// or the only one beside the answer. It leaves out metadata such as ids, times, places and
+    /// user names, explanations, and numbers beside a text. A `question` gets its options: columns
+    /// such as `A` to `D`, or a list `choices`. A `system` column with sentences is the system
+    /// message. A model with a vision tower also sees the column with images. Any other column
+    /// needs this flag, whether the model should read it or not.
     ///
-    /// A column gives a class away if it is filled only for some classes, has few values that each
-    /// go with one class, or contains the label. It gets a warning, and is left out unless this
-    /// flag names it or it is the main text. Up to 2,000 rows from all over the data decide that.
-    /// Even in a small table, a column is left out if the classes that never fill it have over a
-    /// tenth of the rows.
+    /// A column of the prompt gets a warning if it gives a class away: it is filled only for some
+    /// classes, has few values that each go with one class, or contains the label.
     #[arg(long, value_name = "NAME")]
     pub(super) prompt_column: Vec<String>,
     /// Column that the model learns to write [default: found by names and values]
     ///
-    /// The default is a column with a name such as `answer`, `label`, `summary` or `sql`, or else
-    /// the one with a few repeated values, or else the last text. A table with one
-    /// column of text is learned as plain text, and `--set dataset_format=text` always does so.
+    /// The default is the only column with a name such as `answer`, `label`, `summary` or `sql`. Of
+    /// two columns, it is also the one with a few repeated values. A table with one column of text
+    /// is learned as plain text, and `--set dataset_format=text` always does so. Any other table
+    /// needs this flag, and so does one with a column that can rate its answers.
     ///
     /// The values decide whether the answer is a class, several labels, JSON or text. Labels can be
     /// a list, or have `,`, `;` or `|` between them. For a column of 0 and 1 for each label, repeat
@@ -95,13 +97,11 @@ impl ColumnArgs {
         table: &'a Table,
         given: &RecipeKeys,
         reader: &RowReader,
-    ) -> Result<Choice<'a>, Failure> {
+    ) -> Result<Choice<'a>, Undecided> {
         let mut choice =
-            self.roles(table, given, reader).map_err(|failure| {
-                match header::doubt(table, None) {
-                    Some(doubt) => failure.reworded(|message| format!("{message}; {doubt}")),
-                    None => failure,
-                }
+            self.roles(table, given, reader).map_err(|why| match header::doubt(table, None) {
+                Some(doubt) => why.and(&doubt),
+                None => why,
             })?;
         let doubt = header::doubt(table, choice.answer.as_ref());
         choice.notices.extend(doubt.map(Notice::warning));
@@ -113,7 +113,7 @@ impl ColumnArgs {
         table: &'a Table,
         given: &RecipeKeys,
         reader: &RowReader,
-    ) -> Result<Choice<'a>, Failure> {
+    ) -> Result<Choice<'a>, Undecided> {
         let mut texts = self.prompt_column.clone();
         texts
             .retain(|name| table.image_columns.iter().all(|it| words::key(it) != words::key(name)));
@@ -124,11 +124,11 @@ impl ColumnArgs {
         let has_answers = matches!(given.task.unwrap_or_default(), Sft | Grpo | Rloo);
         if !answers.is_empty() && !has_answers {
             let message = "the flags that name the answer are for `task: sft`, `grpo` and `rloo`";
-            return Err(Failure::usage(message));
+            return Err(Failure::usage(message).into());
         }
         if let Some(both) = asked.iter().find(|it| it.is_among(&answers)) {
             let message = format!("the column `{}` is named as prompt and as answer", both.name);
-            return Err(Failure::usage(&message));
+            return Err(Failure::usage(&message).into());
         }
         let mut first = Row::clone(&table.first);
         // The check of the data reports columns whose names cannot be told apart.
@@ -151,50 +151,34 @@ impl ColumnArgs {
             asked_by = "`prompt_template` reads it";
         }
         let templated = read_by(&given.completion_template);
-        let found = match (&answers[..], &templated[..]) {
-            ([], []) => guess::answer(table, &asked),
-            ([], [column, ..]) => {
-                Found::Answer(Answer::of(column, false), "`completion_template` reads it")
+        let readings = Readings { table, args: self, given };
+        let (answer, reason) = match (&answers[..], &templated[..]) {
+            ([], []) => match known::answer(table, &asked) {
+                Found::Answer(answer, reason) => match readings.of_part(&answer) {
+                    Some(question) => return Err(Undecided::Open(question)),
+                    None => (answer, reason),
+                },
+                Found::Text(text) => return plain_text(table, text),
+                Found::Open(doubt) => return Err(open_answer(readings, &asked, doubt)),
+            },
+            ([], [column, ..]) => (Answer::of(column, false), "`completion_template` reads it"),
+            ([column], _) if self.label_column.is_some() => {
+                (Answer::of(column, true), "named with a flag")
             }
-            ([column], _) => {
-                let is_label = self.label_column.is_some()
-                    || options::are_marked(&options::columns(table), column);
-                Found::Answer(Answer::of(column, is_label), "named with a flag")
-            }
+            ([column], _) => (known::read(table, column), "named with a flag"),
             _ if answers.iter().all(|it| it.is_binary(table)) => {
-                Found::Answer(Answer::of_binary(answers.clone()), "named with a flag")
+                (Answer::of_binary(answers.clone()), "named with a flag")
             }
             _ => {
                 let message = "several columns are one answer only if every row has 0 or 1 in each";
-                return Err(Failure::usage(message).hint("give --answer-column once"));
+                return Err(Failure::usage(message).hint("give --answer-column once").into());
             }
         };
-        let is_guess = matches!(found, Found::Guess(..));
-        let (answer, reason) = match found {
-            Found::Answer(answer, reason) | Found::Guess(answer, reason) => (answer, reason),
-            Found::Several(columns) if table.has_images() => {
-                return Err(unclear("answer", &columns));
-            }
-            Found::Nothing if table.has_images() => {
-                return Err(Failure::new("input", "the images have no label, caption or answer")
-                    .hint("put each class into a folder, or see `fleetune docs images`"));
-            }
-            Found::Several(columns) => return plain_text(table, &asked, &columns),
-            Found::Nothing => return plain_text(table, &asked, &[]),
-        };
-        let pair = guess::question_and_answer_of(table);
-        let question = pair.filter(|(_, it)| it.is_among(&answer.columns)).map(|(it, _)| it);
-        let options = options::columns(table);
         let is_scored = templated.len() < 2
             && given.completion_template.as_ref().is_none_or(|it| answer.is_written_by(it));
-        let is_prompt_chosen = !asked.is_empty()
-            || table.has_images() && (self.names_prompt() || given.prompt_template.is_some());
-        let task =
-            Task { table, answer, templated, question, options, asked, asked_by, is_prompt_chosen };
+        let prompt = readings.is_prompt_chosen().then_some((asked, asked_by));
+        let task = Task::new(table, answer, templated, prompt);
         let mut choice = task.roles(reason)?;
-        if is_guess {
-            choice.basis = Basis::Guess;
-        }
         // The user's `dataset_columns` for the images would replace that for the texts.
         let may_stay =
             !has_flags && given.prompt_template.is_none() && given.dataset_columns.is_none();
@@ -243,27 +227,32 @@ fn named<'a>(table: &'a Table, flag: &str, all: &[String]) -> Result<Vec<&'a Col
     all.iter().map(find).collect()
 }
 
-/// Describes a table without a clear answer, which has `candidates` for one.
-fn plain_text<'a>(
-    table: &'a Table,
-    asked: &[&Column],
-    candidates: &[&Column],
-) -> Result<Choice<'a>, Failure> {
-    let all = table.those(|_| true);
-    let content = table.those(|it| all.len() == 1 || it.cells > 0 && !it.is_metadata());
-    let text = match (table.column("text"), &content[..]) {
-        (Some(text), _) if asked.is_empty() => text,
-        (None, [only]) if asked.is_empty() => *only,
-        _ if candidates.is_empty() => return Err(unclear("answer", &all)),
-        _ => return Err(unclear("answer", candidates)),
-    };
+/// Returns the question about the answer, or a refusal if no column can be it.
+fn open_answer(readings: Readings<'_, '_>, asked: &[&Column], doubt: String) -> Undecided {
+    let question = readings.of_answer(asked, doubt);
+    if !question.candidates.is_empty() {
+        Undecided::Open(question)
+    } else if readings.table.has_images() {
+        Failure::new("input", "the images have no label, caption or answer")
+            .hint("put each class into a folder, or see `fleetune docs images`")
+            .into()
+    } else {
+        unclear("answer", &readings.table.those(|_| true)).into()
+    }
+}
+
+/// Describes a table that has only a `text`.
+fn plain_text<'a>(table: &Table, text: &Column) -> Result<Choice<'a>, Undecided> {
+    if let Some(doubt) = raw_data::text_doubt(text) {
+        return Err(Undecided::Open(readings::of_plain_text(text, doubt)));
+    }
     let mut choice = Choice::default();
     if !text.is_called("text") {
         choice.keys.push(("dataset_text_field", json!(text.name), "learned as plain text"));
     }
-    for column in all {
+    for column in &table.columns {
         let (role, reason) = match column {
-            _ if column.name == text.name => (Role::Text, "no column is clearly its answer"),
+            _ if column.name == text.name => (Role::Text, "the only text"),
             _ if column.is_metadata() => (Role::LeftOut, "metadata"),
             _ => (Role::LeftOut, "plain text has no prompt and no answer"),
         };

@@ -1,7 +1,7 @@
 //! Evidence, in the sampled rows, that a column tells the class. A model that reads such a column
 //! scores well on held-out rows, and fails on new ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use fleetune_shared::labels::Label;
 use serde_json::Value;
@@ -27,15 +27,6 @@ pub(super) fn evidence(column: &Column, label: &Column) -> Option<String> {
     } else {
         contains_label(&rows).then(|| "it contains the label".into())
     }
-}
-
-/// Returns whether over a tenth of the rows belong to classes that never fill a column. That can be
-/// chance, but then nothing shows that its empty cells are harmless.
-pub(super) fn has_doubtful_gaps(column: &Column, label: &Column) -> bool {
-    let rows = labelled_cells(column, label);
-    let filled = rows.iter().filter(|(_, cell)| is_filled(cell));
-    let filling = BTreeSet::from_iter(filled.map(|(class, _)| class));
-    !is_nearly_all(rows.iter().filter(|(class, _)| filling.contains(class)).count(), rows.len())
 }
 
 fn labelled_cells<'a>(column: &'a Column, label: &Column) -> Vec<(Label, &'a Value)> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a usual name, or cells like files ─▶ readable, and a tower? ─▶ Seen: the other columns get roles
-//!                                                 └─▶ Unseen: left out with a warning, or refused
+//!                                                 └─▶ Unseen: left out if the user agrees, or refused
 //! ```
 
 use std::collections::BTreeSet;
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 
 use super::choice::{Choice, Role, Usage};
 use super::draft::Draft;
+use super::question::{Candidate, Flag, Question, Undecided};
+use super::readings::{Readings, WHICH_PROMPT};
 use super::table::{Column, Table};
 use crate::Failure;
 use crate::output::LARGE_IMAGE_TOKENS;
@@ -128,17 +130,16 @@ impl ImageUse {
         Ok(Self::Unseen(Unseen { columns, has_usual_name, reason, remedy }))
     }
 
-    /// Completes the choice of the other columns. `is_prompt_named` says whether flags chose its prompt.
+    /// Completes the choice of the other columns.
     pub(super) fn complete<'a>(
         &self,
-        table: &Table,
-        choice: Result<Choice<'a>, Failure>,
-        is_prompt_named: bool,
-    ) -> Result<Choice<'a>, Failure> {
+        readings: Readings<'_, '_>,
+        choice: Result<Choice<'a>, Undecided>,
+    ) -> Result<Choice<'a>, Undecided> {
         match self {
             Self::NoImages => choice,
-            Self::Seen(seen) => Ok(seen.add_to(choice?, &table.image_columns)),
-            Self::Unseen(unseen) => unseen.leave_out(choice, is_prompt_named),
+            Self::Seen(seen) => Ok(seen.add_to(choice?, &readings.table.image_columns)),
+            Self::Unseen(unseen) => unseen.leave_out(readings, choice),
         }
     }
 }
@@ -211,30 +212,43 @@ impl Seen {
 }
 
 impl Unseen {
-    /// Keeps a choice that needs no image, with a warning. Refuses any other.
+    /// Keeps a choice that needs no image, if the user has chosen its prompt or its format fixes that. Refuses one that
+    /// needs an image.
     fn leave_out<'a>(
         &self,
-        choice: Result<Choice<'a>, Failure>,
-        is_prompt_named: bool,
-    ) -> Result<Choice<'a>, Failure> {
+        readings: Readings<'_, '_>,
+        choice: Result<Choice<'a>, Undecided>,
+    ) -> Result<Choice<'a>, Undecided> {
         let Self { columns, has_usual_name, reason, remedy } = self;
         let subject = match columns.first() {
             Some(name) => format!("the column `{name}` has images, but {reason}"),
             None => format!("the rows have images, but {reason}"),
         };
-        let mut choice =
-            choice.map_err(|it| it.reworded(|own| format!("{own}; {subject}; {remedy}")))?;
+        let mut choice = choice.map_err(|it| it.and(&format!("{subject}; {remedy}")))?;
         let is_asked = columns.iter().any(|it| choice.role_of(it).is_asked());
         // Only a template keeps training from reading a column with a usual name.
         let is_read = *has_usual_name && choice.prompt.is_none();
-        if is_read || is_asked && !is_prompt_named {
-            return Err(Failure::new("input", subject).hint(remedy));
+        if is_read || is_asked && !readings.args.names_prompt() {
+            return Err(Failure::new("input", subject).hint(remedy).into());
         }
-        if columns.iter().any(|it| choice.role_of(it) == Role::LeftOut) {
-            choice
-                .notices
-                .push(Notice::warning(format!("{subject}; only the text is learned; {remedy}")));
+        if readings.is_prompt_chosen()
+            || columns.iter().all(|it| choice.role_of(it) != Role::LeftOut)
+        {
+            return Ok(choice);
         }
+        let asked = choice
+            .columns
+            .iter()
+            .filter(|it| it.role.is_asked() && !choice.reserved.contains(&it.name));
+        let flags = Vec::from_iter(asked.map(|it| Flag::Prompt(it.name.clone())));
+        if choice.format.is_none() && !flags.is_empty() {
+            let candidates = vec![Candidate::new("(only the text)", "no images", flags)];
+            let doubt = format!("{subject}; {remedy}");
+            return Err(Undecided::Open(Question::one_of(WHICH_PROMPT, doubt, candidates)));
+        }
+        choice
+            .notices
+            .push(Notice::warning(format!("{subject}; only the text is learned; {remedy}")));
         Ok(choice)
     }
 }

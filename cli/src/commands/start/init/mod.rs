@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   data ─▶ table, images ─▶ columns ─▶ labels, score, held_out ─▶ rows (lengths) ─▶ run ─▶ YAML
-//!     └── flags ◀─ terminal ◀─ doubts ◀┘                       model, target (GPUs) ──┘
+//!     └── flags ◀─ terminal ◀─ readings ◀┘                     model, target (GPUs) ──┘
 //! ```
 
 mod adapter;
@@ -11,23 +11,23 @@ mod as_written;
 mod base_model;
 mod choice;
 mod columns;
-mod doubts;
 mod draft;
 mod earlier_tools;
 mod evaluations;
 mod first_rows;
 mod fit;
 mod giveaway;
-mod guess;
 mod header;
 mod held_out;
 mod images;
 mod json_recipe;
+mod known;
 mod labels;
 mod online;
 mod options;
 mod question;
 mod raw_data;
+mod readings;
 mod roles;
 mod rows;
 mod run;
@@ -85,12 +85,13 @@ use crate::recipe::{
 /// first row as the model sees it.
 ///
 /// If the data can be read in several ways, a command that you type at a terminal asks which is right.
-/// It writes its guess instead, and warns with the flags that settle it, in a script, with redirected
+/// It fails instead, and lists the complete command for each way, in a script, with redirected
 /// input or output, with JSON or quiet output, after Esc, if other input waits, or if
 /// nobody presses Enter within 30 seconds.
 ///
 /// `max_length` is measured on the first 5,000 rows, and also covers the questions and answers of
-/// `--set eval_tasks=FILE`. Plain text that can be longer is cut into blocks.
+/// `--set eval_tasks=FILE`. Plain text that can be longer is cut into blocks. Other rows that
+/// are too long get a shorter prompt or are left out, and no answer is cut.
 /// `eval_steps` keeps evaluations near a tenth of the time of training, but
 /// gives at least three, unless streamed blocks slow their answers. LoRA is preferred, and QLoRA is chosen if it more than doubles the number of
 /// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
@@ -176,7 +177,7 @@ impl Init {
         let toolbox = start_tools(tools.as_ref(), Path::new("."), output)?;
         let tools = toolbox.as_ref();
         let mut terminal = Terminal::of(output);
-        let mut answers = Vec::new();
+        let mut answers: Vec<Flag> = Vec::new();
         let listings = Listings::default();
         let continued = adapter::named_as_model(context, &draft)?;
         // Each answer starts over with its flags, so those flags alone give the same recipe.
@@ -196,11 +197,15 @@ impl Init {
             adapter::describe(&mut draft, &planned, target.device())?;
             let source =
                 rows::Source { data: Path::new(&self.data), columns: &self.columns, tools };
-            let described =
-                rows::describe(&mut draft, &mut disk, &planned, source, &mut terminal, output);
+            let described = rows::describe(&mut draft, &mut disk, &planned, source, output);
             match described.map_err(raw_data::with_remedy)? {
                 ControlFlow::Continue(rows) => break (disk, planned, rows),
-                ControlFlow::Break(flags) => {
+                ControlFlow::Break(question) => {
+                    let Some(flags) = terminal.ask(&question, output)? else {
+                        return Err(raw_data::with_remedy(
+                            question.refusal(&arguments(), &answers),
+                        ));
+                    };
                     flags.iter().cloned().for_each(|flag| self.add(flag));
                     answers.extend(flags);
                     output.note(&sanitize_line(&format!(
@@ -235,7 +240,7 @@ impl Init {
             checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
         }
         disk.file = draft.written()?;
-        rows::confirm(&disk, &rows, tools, output)?;
+        rows::confirm(&draft, &disk, &rows, tools, output)?;
         tasks::check(&disk, &mut tasks::preflight_with(tools))?;
         if let Some(notice) = test_files::leak_notice(&disk)? {
             output.notice(&notice);
@@ -341,6 +346,11 @@ impl Init {
         }
         Ok(draft)
     }
+}
+
+/// Returns the words of this command after the program's name.
+fn arguments() -> Vec<String> {
+    std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned()).collect()
 }
 
 /// Returns a row or a pair without the middle of its long texts.

@@ -2,12 +2,14 @@
 
 use std::fmt;
 
-use fleetune_shared::Notice;
+use serde_json::json;
 
-/// Most alternatives that a warning lists.
-const LISTED_MAX: usize = 8;
-/// Name of a candidate that counts only if no other is chosen.
-pub(super) const NOTHING_ELSE: &str = "(nothing else)";
+use super::choice::FLAGS;
+use crate::Failure;
+use crate::output::sanitize_line;
+
+/// Most commands that a refusal lists.
+const READINGS_MAX: usize = 20;
 
 /// Flag of `init` with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,65 +39,117 @@ pub(super) fn typed(flags: &[Flag]) -> String {
     Vec::from_iter(flags.iter().map(Flag::to_string)).join(" ")
 }
 
+/// Reason why rows get no recipe.
 #[derive(Debug)]
+pub(super) enum Undecided {
+    Open(Question),
+    Refused(Failure),
+}
+
+impl From<Failure> for Undecided {
+    fn from(failure: Failure) -> Self {
+        Self::Refused(failure)
+    }
+}
+
+impl Undecided {
+    /// Appends a `remark` to its reason.
+    pub(super) fn and(self, remark: &str) -> Self {
+        match self {
+            Self::Open(it) => {
+                Self::Open(Question { doubt: format!("{}; {remark}", it.doubt), ..it })
+            }
+            Self::Refused(it) => Self::Refused(it.reworded(|own| format!("{own}; {remark}"))),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) name: String,
     /// Cells that it stands for, or its description.
     pub(super) sample: String,
     pub(super) flags: Vec<Flag>,
-    /// Whether the recipe follows it if nobody answers.
-    pub(super) is_guess: bool,
+    /// Whether every reading has it, in a question that takes several.
+    pub(super) is_sure: bool,
+    /// Readings of the question that follows it, if one does.
+    pub(super) sequels: Vec<Vec<Flag>>,
+}
+
+impl Candidate {
+    pub(super) fn new(name: &str, sample: impl Into<String>, flags: Vec<Flag>) -> Self {
+        Self { name: name.into(), sample: sample.into(), flags, ..Self::default() }
+    }
+
+    /// Adds the question that its flags leave open.
+    pub(super) fn followed_by(self, next: Option<&Question>) -> Self {
+        Self { sequels: next.map(Question::readings).unwrap_or_default(), ..self }
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Question {
     /// Sentence that a terminal asks.
     pub(super) text: &'static str,
-    /// Reason for asking, which begins the warning.
+    /// Reason for asking, which is the message of the refusal.
     pub(super) doubt: String,
     pub(super) candidates: Vec<Candidate>,
     pub(super) takes_several: bool,
 }
 
 impl Question {
-    /// Returns the flags of the candidates at some positions, each once.
+    pub(super) fn one_of(text: &'static str, doubt: String, candidates: Vec<Candidate>) -> Self {
+        Self { text, doubt, candidates, takes_several: false }
+    }
+
+    /// Adds a question that each of its answers leaves open.
+    pub(super) fn followed_by(self, next: &Self) -> Self {
+        let candidates = self.candidates.into_iter().map(|it| it.followed_by(Some(next))).collect();
+        Self::one_of(self.text, format!("{}; {}", self.doubt, next.doubt), candidates)
+    }
+
+    /// Returns the flags of the candidates at some positions.
     pub(super) fn flags(&self, chosen: &[usize]) -> Vec<Flag> {
-        let mut flags = Vec::new();
-        let all = chosen.iter().map(|at| &self.candidates[*at]);
-        let counted = all.filter(|it| chosen.len() == 1 || it.name != NOTHING_ELSE);
-        for flag in counted.flat_map(|it| &it.flags) {
-            if !flags.contains(flag) {
-                flags.push(flag.clone());
+        let all = self.candidates.iter().enumerate().filter(|(at, _)| chosen.contains(at));
+        all.flat_map(|(_, it)| it.flags.clone()).collect()
+    }
+
+    /// Returns lists of flags, each of which leaves no question open.
+    pub(super) fn readings(&self) -> Vec<Vec<Flag>> {
+        let mut readings = Vec::new();
+        if self.takes_several {
+            let all = Vec::from_iter(0..self.candidates.len());
+            let (sure, open): (Vec<usize>, Vec<usize>) =
+                all.iter().partition(|at| self.candidates[**at].is_sure);
+            readings.extend([self.flags(&sure), self.flags(&all)]);
+            if open.len() > 1 {
+                readings.extend(open.iter().map(|at| self.flags(&[&sure[..], &[*at]].concat())));
+            }
+            readings.retain(|flags| !flags.is_empty());
+        } else {
+            let each = (READINGS_MAX / self.candidates.len().max(1)).max(1);
+            for Candidate { flags, sequels, .. } in &self.candidates {
+                readings.extend(sequels.is_empty().then(|| flags.clone()));
+                readings.extend(sequels.iter().take(each).map(|it| [&flags[..], &it[..]].concat()));
             }
         }
-        flags
+        readings.truncate(READINGS_MAX);
+        readings
     }
 
-    /// Returns the positions of the guessed candidates.
-    pub(super) fn guess(&self) -> Vec<usize> {
-        (0..self.candidates.len()).filter(|at| self.candidates[*at].is_guess).collect()
-    }
-
-    /// Returns the warning that stands for it if nobody answers.
-    pub(super) fn warning(&self) -> Notice {
-        let mut parts = vec![self.doubt.clone()];
-        let guess = self.flags(&self.guess());
-        if !guess.is_empty() {
-            parts.push(format!("confirm that with {}", typed(&guess)));
-        }
-        if self.takes_several && self.guess().len() > 1 {
-            parts.push("omit a flag to leave its column out".into());
-        }
-        let others = self.candidates.iter().filter(|it| !it.is_guess);
-        let mut others = Vec::from_iter(others.map(|it| typed(&it.flags)));
-        if others.len() > LISTED_MAX {
-            others.truncate(LISTED_MAX);
-            others.push("…".into());
-        }
-        if !others.is_empty() {
-            let verb = if self.takes_several { "you can add" } else { "you can choose" };
-            parts.push(format!("{verb} {}", others.join(", or ")));
-        }
-        Notice::warning(parts.join("; "))
+    /// Returns the error for a command whose user does not answer. `arguments` follow the program's name, and
+    /// `answered` are the flags of earlier answers.
+    pub(super) fn refusal(&self, arguments: &[String], answered: &[Flag]) -> Failure {
+        // What follows `--` is no flag.
+        let end = arguments.iter().position(|it| it == "--").unwrap_or(arguments.len());
+        let [before, after] = [&arguments[..end], &arguments[end..]].map(shell_words::join);
+        let commands = Vec::from_iter(self.readings().iter().map(|flags| {
+            let flags = typed(&[answered, &flags[..]].concat());
+            format!("fleetune {before} {flags} {after}").trim_end().to_owned()
+        }));
+        let lines = commands.iter().map(|it| format!("  {}", sanitize_line(it)));
+        Failure::new("input", self.doubt.as_str())
+            .detail(Vec::from_iter(lines).join("\n"), "commands", json!(commands))
+            .hint(format!("run the command that reads the rows as you mean them; {FLAGS}"))
     }
 }

@@ -65,8 +65,8 @@ pub(super) fn text_doubt(text: &Column) -> Option<String> {
         format!("the rows begin with a tag such as `{}`", leading_label(text)?)
     };
     Some(format!(
-        "{evidence}, and are learned as plain text (to learn labels or answers, write them into one \
-         table with their texts and a header)"
+        "{evidence}, so they may be no plain text; to learn labels or answers, write them into one \
+         table with their texts and a header"
     ))
 }
 

@@ -6,105 +6,128 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, Kind};
 use super::choice::{Choice, Role, Usage, unclear};
-use super::table::{Column, Table, contains, is_list};
-use super::{giveaway, guess, options, words};
+use super::question::{Candidate, Flag, Question, Undecided};
+use super::readings::{WHICH_PROMPT, sample};
+use super::table::{Column, Table, contains, is_code, names, text_of};
+use super::{giveaway, images, known, options, words};
 use crate::Failure;
-
-/// A column that one of so many rows fills is too sparse for a prompt.
-const SPARSE_RATIO: u64 = 10;
 
 /// A table whose answer is known.
 pub(super) struct Task<'a> {
-    pub(super) table: &'a Table,
-    pub(super) answer: Answer<'a>,
+    table: &'a Table,
+    answer: Answer<'a>,
     /// Columns that the user's `completion_template` reads.
-    pub(super) templated: Vec<&'a Column>,
+    templated: Vec<&'a Column>,
     /// Column with the question, if it and the answer have the usual names.
-    pub(super) question: Option<&'a Column>,
-    pub(super) options: Vec<&'a Column>,
-    /// Columns that the user has put into the prompt, and the means.
-    pub(super) asked: Vec<&'a Column>,
-    pub(super) asked_by: &'static str,
-    /// Whether the user has chosen the prompt. It may have only images, and so no column is `asked`.
-    pub(super) is_prompt_chosen: bool,
+    question: Option<&'a Column>,
+    options: Vec<&'a Column>,
+    /// Columns beside the answer that the task can be about.
+    others: Vec<&'a Column>,
+    /// Columns that the user has put into the prompt. A prompt of only images has none.
+    asked: Vec<&'a Column>,
+    /// The means by which the user has chosen the prompt.
+    asked_by: Option<&'static str>,
 }
 
 impl<'a> Task<'a> {
+    /// `prompt` has the columns that the user has chosen, and the means.
+    pub(super) fn new(
+        table: &'a Table,
+        answer: Answer<'a>,
+        templated: Vec<&'a Column>,
+        prompt: Option<(Vec<&'a Column>, &'static str)>,
+    ) -> Self {
+        let pair = known::question_and_answer_of(table);
+        let question = pair.filter(|(_, it)| it.is_among(&answer.columns)).map(|(it, _)| it);
+        let mut others = known::contents(table);
+        others.retain(|it| !it.is_among(&answer.columns) && !it.is_among(&templated));
+        let (asked, asked_by) = prompt.unzip();
+        let (asked, options) = (asked.unwrap_or_default(), options::columns(table));
+        Self { table, answer, templated, question, options, others, asked, asked_by }
+    }
+
     /// Gives every column its role. `found_by` is the reason for the answer.
-    pub(super) fn roles(&self, found_by: &str) -> Result<Choice<'a>, Failure> {
-        let is_answer =
-            |it: &Column| it.is_among(&self.answer.columns) || it.is_among(&self.templated);
-        let others = self.table.those(|it| !is_answer(it));
-        let is_main = |it: &Column| {
-            self.role(it).0 == Role::Prompt && self.evidence(it).is_none() && !self.is_doubtful(it)
-        };
-        // Without a usual prompt, the one column that remains is it, whatever it holds.
-        let mut only: Vec<&Column> = Vec::new();
-        let has_input = !self.asked.is_empty() || self.table.has_images();
-        if !has_input && !others.iter().any(|it| is_main(it) && !self.is_reserved(it)) {
-            only.extend(others.iter().copied().filter(|it| guess::can_be_only_input(it)));
-            if only.iter().any(|it| self.role(it).0.is_asked()) {
-                only.retain(|it| self.role(it).0.is_asked());
-            } else if only.len() > 1 {
-                only.retain(|it| !it.has_classes() && !it.has_codes());
-            }
-            if only.len() != 1 && !only.iter().any(|it| self.role(it).0.is_asked()) {
-                return Err(unclear("prompt", &self.table.those(|_| true)));
-            }
+    pub(super) fn roles(&self, found_by: &str) -> Result<Choice<'a>, Undecided> {
+        if let Some(question) = self.open_prompt()? {
+            return Err(Undecided::Open(question));
         }
-        let mut choice = Choice::default();
+        let (mut choice, (_, only)) = (Choice::default(), self.sure_and_open());
         for column in &self.table.columns {
-            let (mut role, reason) = self.role(column);
-            let mut reason = reason.to_owned();
-            if is_answer(column) {
-                role = Role::Answer;
-                reason = format!("{}; {found_by}", self.answer.title());
-            } else if column.is_among(&only) && role == Role::LeftOut {
-                role = Role::Prompt;
-                reason = "the only column that is left".into();
-            }
-            let is_judged = match role {
-                Role::LeftOut => !column.is_metadata() && !column.is_named(words::LABELS),
-                other => other == Role::Prompt && !self.is_reserved(column),
+            let (role, reason) = match self.role(column) {
+                _ if self.is_answer(column) => {
+                    (Role::Answer, format!("{}; {found_by}", self.answer.title()))
+                }
+                Some((role, reason)) if !column.is_among(&only) => (role, reason.to_owned()),
+                _ => (Role::Prompt, "the only other column".to_owned()),
             };
-            let is_needed = column.is_among(&only) || role == Role::Prompt && self.is_sure(column);
-            if is_judged && let Some(evidence) = self.evidence(column) {
-                let fate = if is_needed {
-                    "validation scores will be too high unless new rows have this column too"
-                } else {
-                    role = Role::LeftOut;
-                    reason = format!("gives the label away: {evidence}");
-                    "the column is left out, unless --prompt-column names it"
-                };
-                choice.notices.push(Notice::warning(format!(
-                    "the column `{}` may give the label away: {evidence}; {fate}",
-                    column.name
-                )));
-            } else if is_judged && role == Role::Prompt && !is_needed && self.is_doubtful(column) {
-                role = Role::LeftOut;
-                reason = "empty in many rows, and in all rows of some classes".into();
-            }
             if self.is_reserved(column) {
                 choice.reserved.push(column.name.clone());
+            } else if role == Role::Prompt
+                && let Some(label) = self.answer.class()
+                && let Some(evidence) = giveaway::evidence(column, label)
+            {
+                choice.notices.push(Notice::warning(format!(
+                    "the column `{}` may give the label away: {evidence}; validation scores will \
+                     be too high unless new rows have this column too",
+                    column.name
+                )));
             }
             choice.columns.push(Usage { name: column.name.clone(), role, reason });
         }
         Ok(choice)
     }
 
-    fn evidence(&self, column: &Column) -> Option<String> {
-        giveaway::evidence(column, self.answer.class()?)
+    /// Returns the question about the columns of the prompt, unless they are certain. Refuses a table that has none.
+    pub(super) fn open_prompt(&self) -> Result<Option<Question>, Failure> {
+        let (sure, open) = self.sure_and_open();
+        let has_input = !sure.is_empty() || !self.needs_column();
+        match open[..] {
+            [] if has_input => return Ok(None),
+            [] => return Err(unclear("prompt", &self.table.those(|_| true))),
+            [only] if !has_input && (!only.is_metadata() || only.is_called(words::ORIGINS)) => {
+                return Ok(None);
+            }
+            _ => {}
+        }
+        let candidate = |name: &str, sample: String, is_sure: bool| Candidate {
+            is_sure,
+            ..Candidate::new(name, sample, vec![Flag::Prompt(name.to_owned())])
+        };
+        let seen = self.table.image_columns.iter();
+        let seen = seen.map(|name| candidate(name, "images, which it always sees".into(), true));
+        let texts = self.table.those(|it| it.is_among(&sure) || it.is_among(&open)).into_iter();
+        let texts = texts.map(|it| candidate(&it.name, sample(it.filled()), it.is_among(&sure)));
+        Ok(Some(Question {
+            text: WHICH_PROMPT,
+            doubt: format!("cannot tell whether the model should read {}", names(&open)),
+            candidates: seen.chain(texts).collect(),
+            takes_several: true,
+        }))
     }
 
-    /// Returns whether a column of the prompt is there by its name or by the user's choice.
-    fn is_sure(&self, column: &Column) -> bool {
-        column.is_among(&self.asked) || self.question.is_some() || column.is_called("text")
+    /// Returns the columns that are certain to be in the prompt, and those that can be.
+    fn sure_and_open(&self) -> (Vec<&'a Column>, Vec<&'a Column>) {
+        let is_free = |it: &Column| !self.is_answer(it) && !self.is_reserved(it);
+        let is_sure = |it: &Column| self.role(it).is_some_and(|(role, _)| role.is_asked());
+        let sure = self.table.those(|it| is_free(it) && is_sure(it));
+        let mut open = self.table.those(|it| is_free(it) && self.role(it).is_none());
+        if sure.is_empty() && open.is_empty() && self.needs_column() {
+            open = self.table.those(|it| is_free(it) && it.cells > 0 && !images::has_files(it));
+            // In a table such as `id,source,target`, `source` is no metadata.
+            if open.iter().any(|it| it.is_called(words::ORIGINS)) {
+                open.retain(|it| it.is_called(words::ORIGINS));
+            }
+        }
+        (sure, open)
     }
 
-    /// Returns whether a column of the prompt is a guess, and its empty cells could tell the class.
-    fn is_doubtful(&self, column: &Column) -> bool {
-        !self.is_sure(column)
-            && self.answer.class().is_some_and(|label| giveaway::has_doubtful_gaps(column, label))
+    /// Returns whether the prompt has neither images nor anything that the user has chosen.
+    fn needs_column(&self) -> bool {
+        self.asked_by.is_none() && !self.table.has_images()
+    }
+
+    fn is_answer(&self, column: &Column) -> bool {
+        column.is_among(&self.answer.columns) || column.is_among(&self.templated)
     }
 
     /// Returns whether training reads a column by its name, beside any prompt.
@@ -113,91 +136,66 @@ impl<'a> Task<'a> {
         if self.is_instruction() && self.answer.columns[0].is_called("completion") {
             return false;
         }
-        let is_system =
-            column.is_called("system") && (column.has_sentences() || self.question.is_some());
         !column.is_among(&self.asked)
-            && (is_system
-                || column.is_called("system_prompt chat_template_kwargs")
-                || column.is_called("history tools") && column.mostly(is_list))
-    }
-
-    /// Returns whether a column has lists and is named after the answer, as `query_toks` is.
-    fn is_form_of_answer(&self, column: &Column) -> bool {
-        column.key().starts_with(&format!("{}_", self.answer.columns[0].key()))
-            && column.mostly(is_list)
-    }
-
-    /// Returns whether a column only repeats a part of another one of the prompt.
-    fn is_part(&self, column: &Column) -> bool {
-        self.table.columns.iter().any(|whole| {
-            is_part_of(column, whole)
-                && !whole.is_among(&self.answer.columns)
-                && self.role(whole).0 == Role::Prompt
-        })
+            && (known::is_reserved(column) || column.is_called("system") && self.question.is_some())
     }
 
     fn is_instruction(&self) -> bool {
         self.question.is_some_and(|it| it.is_called("instruction prompt"))
     }
 
-    /// Returns the role of a column that is not the answer, by its own name and values.
-    fn role(&self, column: &Column) -> (Role, &'static str) {
-        let is_option = column.is_among(&self.options);
-        let is_label = matches!(self.answer.kind, Kind::Class | Kind::Labels(_));
-        let reason = if column.is_among(&self.asked) {
-            return (if is_option { Role::Options } else { Role::Prompt }, self.asked_by);
+    /// Returns the column with the question, also beside an answer that has no usual name.
+    fn any_question(&self) -> Option<&'a Column> {
+        self.question.or_else(|| self.others.iter().copied().find(|it| it.is_called("question")))
+    }
+
+    /// Returns whether a column has the usual name of a text that a model reads.
+    fn is_input(&self, column: &Column) -> bool {
+        if self.is_instruction() {
+            return column.is_called("input context passage");
+        }
+        let key = column.key();
+        let stem = key.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_');
+        let is_in = |list: &str| words::position(list, stem).is_some();
+        is_in(words::PASSAGES)
+            || self.any_question().is_none() && (is_in(words::CONTENTS) || is_in(words::SUBJECTS))
+    }
+
+    /// Returns the role of a column that is not the answer; `None` unless its name or its values tell it.
+    fn role(&self, column: &Column) -> Option<(Role, &'static str)> {
+        let (is_option, question) = (column.is_among(&self.options), self.any_question());
+        let reason = if let Some(means) = self.asked_by.filter(|_| column.is_among(&self.asked)) {
+            return Some((if is_option { Role::Options } else { Role::Prompt }, means));
         } else if column.cells == 0 {
             "empty"
         } else if self.is_reserved(column) {
-            return (Role::Prompt, "it has a standard name");
-        } else if self.is_prompt_chosen {
+            return Some((Role::Prompt, "it has a standard name"));
+        } else if self.asked_by.is_some() {
             "not among the columns that you chose"
         } else if is_option {
-            return (Role::Options, "named as options");
-        } else if self.question.is_some_and(|it| it.name == column.name) {
-            return (Role::Prompt, "named as a question");
-        } else if column.is_language() && self.answer.columns[0].is_language() {
-            return (Role::Prompt, "another language");
-        } else if column.is_metadata()
-            || self.table.has_images() && column.is_named(words::FILE_FACTS)
-        {
+            return Some((Role::Options, "named as options"));
+        } else if question.is_some_and(|it| it.name == column.name) {
+            return Some((Role::Prompt, "named as a question"));
+        } else if !column.is_among(&self.others) {
             "metadata"
         } else if column.is_named(words::EXPLANATIONS) {
             "it explains the answer"
-        } else if column.is_named("label")
-            || column.is_named(words::LABELS) && !column.is_named("text sentence")
-            || !is_label && column.is_named(words::ANSWERS) && !column.is_named(words::INPUTS)
-            || !is_label && self.is_form_of_answer(column)
+        } else if known::is_twin(column, self.answer.columns[0]) {
+            "it numbers the classes of the answer"
+        } else if column.is_called("text") && question.is_some_and(|it| contains(column, it)) {
+            "it repeats the question"
+        } else if self.is_input(column) {
+            return Some((Role::Prompt, "named as an input"));
+        } else if question.is_some() && column.has_classes() {
+            "a few repeated values beside a question"
+        } else if column.mostly(|cell| is_code(&text_of(cell)))
+            && (question.is_some() || self.others.iter().any(|it| self.is_input(it)))
         {
-            "named as another answer"
-        } else if let Some(question) = self.question {
-            let is_passage = if self.is_instruction() {
-                column.is_called("input context passage")
-            } else {
-                column.is_called(words::PASSAGES)
-                    || column.is_named(words::PASSAGES) && column.has_phrases()
-            };
-            if !is_passage {
-                "not named as a passage of the question"
-            } else if column.is_called("text") && contains(column, question) {
-                "it repeats the question"
-            } else {
-                return (Role::Prompt, "named as a passage of the question");
-            }
-        } else if column.is_called("text") {
-            return (Role::Prompt, "it has text");
-        } else if SPARSE_RATIO * column.cells < self.answer.columns[0].cells {
-            "nearly empty"
-        } else if self.is_part(column) {
-            "it repeats a part of another column"
-        } else if column.has_classes() {
-            "a few repeated values"
-        } else if column.has_phrases() || column.is_called(words::PASSAGES) {
-            return (Role::Prompt, "it has text");
+            "numbers beside a text"
         } else {
-            "no sentences"
+            return None;
         };
-        (Role::LeftOut, reason)
+        Some((Role::LeftOut, reason))
     }
 
     /// Adds the keys that give the columns their roles. If the rows `may_stay` as they are, a
@@ -294,9 +292,4 @@ impl<'a> Task<'a> {
         }
         Some(renamed)
     }
-}
-
-/// Returns whether a column is named after another that contains it, as HellaSwag's `ctx_a` is.
-fn is_part_of(part: &Column, whole: &Column) -> bool {
-    part.key().starts_with(&format!("{}_", whole.key())) && contains(whole, part)
 }

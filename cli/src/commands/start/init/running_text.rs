@@ -10,7 +10,6 @@ use fleetune_shared::recipe::RecipeKeys;
 use super::draft::Draft;
 use super::first_rows::measure_first;
 use super::held_out;
-use super::question::{Candidate, Flag, Question};
 use super::table::{Column, text_of};
 use crate::Failure;
 use crate::recipe::RecipeOnDisk;
@@ -23,27 +22,6 @@ const BLOCKS_MIN: u64 = 200;
 const HELD_OUT_MAX: u64 = 100;
 /// Amount of text that is tokenised to count the blocks.
 const MEASURED_BYTES: usize = 2 * PASSAGE_BYTES;
-
-/// Returns the question about a file that looks like running text.
-pub(super) fn question() -> Question {
-    let candidate = |unit: &str, sample: &str| Candidate {
-        name: unit.into(),
-        sample: sample.into(),
-        flags: vec![Flag::Set(format!("sample_by={unit}"))],
-        is_guess: unit == "document",
-    };
-    Question {
-        text: "What is one example of this text?",
-        doubt: "the file looks like running text, so it is learned whole, and not line by line"
-            .into(),
-        candidates: vec![
-            candidate("document", "the model learns to go on, across lines and paragraphs"),
-            candidate("paragraph", "it learns to stop at a blank line"),
-            candidate("line", "it learns to stop at the end of a line"),
-        ],
-        takes_several: false,
-    }
-}
 
 /// Returns the note about a text file whose lines are its rows by default.
 pub(super) fn lines_note(text: &PlainText) -> Notice {

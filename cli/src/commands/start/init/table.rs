@@ -1,4 +1,4 @@
-//! Survey of a table: what the name and the values of each column show. `columns` decides by it.
+//! Survey of a table: what the name and the values of each column show. `known` decides by it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,8 +20,6 @@ pub(super) const COLUMNS_MAX: usize = 200;
 const SAMPLED_MIN: usize = 16;
 const SAMPLED_MAX: usize = 2_000;
 const SAMPLE_BYTES_MAX: usize = 4 << 20;
-/// Number of first cells that a column keeps in order.
-const LEADING_MAX: usize = 200;
 /// 2^64 divided by the golden ratio. Its multiples spread a sample over sorted and periodic rows.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Fewest rows of an average class, and most words of its name, if only the values suggest classes.
@@ -81,8 +79,6 @@ pub(super) struct Column {
     pub(super) example: Option<Rc<Row>>,
     /// Its cells in the sampled rows, which are the same for all columns.
     pub(super) sample: Vec<Value>,
-    /// Beginnings of its first cells. Unlike the sample, they come from consecutive rows.
-    pub(super) leading: Vec<String>,
 }
 
 impl Table {
@@ -178,9 +174,6 @@ impl Column {
         self.rows += 1;
         self.is_nested |= is_nested;
         self.is_typed |= !cell.is_string();
-        if !is_nested && self.leading.len() < LEADING_MAX {
-            self.leading.push(text_of(cell).chars().take(VALUE_BYTES_MAX).collect());
-        }
         self.phrases += u64::from(is_list_of_phrases(cell));
         if is_nested && self.is_open {
             self.cells += 1;
@@ -283,12 +276,6 @@ impl Column {
     pub(super) fn is_binary(&self, table: &Table) -> bool {
         let is_bit = |label: &Label| matches!(label.as_str(), "0" | "1");
         self.cells == table.rows && !self.is_open && self.spellings.keys().all(is_bit)
-    }
-
-    /// Returns the number of words in the texts of an average cell, also in those of lists and objects.
-    pub(super) fn mean_words_of_phrases(&self) -> usize {
-        let phrases = self.filled().flat_map(texts).filter(|text| is_phrase(text));
-        phrases.map(words::count).sum::<usize>() / self.filled().count().max(1)
     }
 
     pub(super) fn has_phrases(&self) -> bool {

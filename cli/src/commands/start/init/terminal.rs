@@ -30,15 +30,15 @@ impl Terminal {
         if is_typed(output) { Self::Untried } else { Self::Unattended }
     }
 
-    /// Asks the first question that offers a choice, and returns the flags of its answer, which can
-    /// change the later questions. Returns `None` if nobody answers.
+    /// Asks a question, and returns the flags of its answer. Returns `None` if nobody answers.
     pub(super) fn ask(
         &mut self,
-        questions: &[Question],
+        question: &Question,
         output: &Output,
     ) -> Result<Option<Vec<Flag>>, Failure> {
-        let first = questions.iter().find(|it| it.takes_several || it.candidates.len() > 1);
-        let Some(question) = first.filter(|_| *self != Self::Unattended) else { return Ok(None) };
+        if *self == Self::Unattended {
+            return Ok(None);
+        }
         output.note(&sanitize_line(&question.doubt));
         let is_attended = *self == Self::Attended || joins_foreground() && waits_for_enter(output);
         let chosen = if is_attended { menu(question) } else { Ok(None) };
@@ -62,7 +62,7 @@ fn waits_for_enter(output: &Output) -> bool {
     }
     let seconds = WAIT.as_secs();
     output.note(&format!(
-        "Press Enter to see the choices. In {seconds} seconds, init goes on by itself."
+        "Press Enter to see the choices. In {seconds} seconds, init ends and lists them as commands."
     ));
     let mut byte = [0];
     has_input(WAIT)
@@ -88,14 +88,14 @@ fn menu(question: &Question) -> io::Result<Option<Vec<usize>>> {
     let chosen = if question.takes_several {
         MultiSelect::new()
             .with_prompt(format!("{} (Space marks, Enter accepts)", question.text))
-            .items_checked(lines.zip(all.iter().map(|it| it.is_guess)))
+            .items_checked(lines.zip(all.iter().map(|it| it.is_sure)))
             .report(false)
             .interact_on_opt(&term)
     } else {
         Select::new()
             .with_prompt(format!("{} (Enter accepts)", question.text))
             .items(lines)
-            .default(question.guess().first().copied().unwrap_or(0))
+            .default(0)
             .report(false)
             .interact_on_opt(&term)
             .map(|chosen| chosen.map(|at| vec![at]))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::question::{Candidate, Flag};
-use super::table::{Column, Table, is_nearly_all, nested};
+use super::table::{Column, nested};
 
 /// Returns whether the cells are lists of messages with a standard key for the role.
 pub(super) fn has_messages(column: &Column) -> bool {
@@ -29,7 +29,7 @@ pub(super) fn readings(column: &Column) -> Vec<Candidate> {
     let reading = |sample: String, pairs: Vec<String>| {
         let pairs = [format!("dataset_columns.messages={name}")].into_iter().chain(pairs);
         let flags = pairs.map(Flag::Set).collect();
-        Candidate { name: "(chats)".into(), sample, flags, is_guess: false }
+        Candidate::new("(chats)", sample, flags)
     };
     let mapping = |keys: Value| format!("message_property_mappings={keys}");
     if has_messages(column) {
@@ -45,32 +45,4 @@ pub(super) fn readings(column: &Column) -> Vec<Candidate> {
         let roles = format!("message_roles={}", json!({"user": user, "assistant": assistant}));
         reading(format!("`{name}`, with `{assistant}` as the assistant"), vec![keys, roles])
     }))
-}
-
-/// Returns a doubt if a column numbers the rows within groups, as in a table with one turn per row.
-pub(super) fn row_doubt(table: &Table) -> Option<String> {
-    table.columns.iter().find_map(|counter| {
-        let numbers: Vec<u64> =
-            counter.leading.iter().map(|it| it.parse::<u64>().ok()).collect::<Option<_>>()?;
-        let group = table.columns.iter().find(|it| counts_within(&numbers, &it.leading))?;
-        Some(format!(
-            "`{}` numbers the rows of each `{}` (if they are the turns of a conversation, join them \
-             into one row with `messages`, a list of objects with `role` and `content`)",
-            counter.name, group.name
-        ))
-    })
-}
-
-/// Returns whether numbers rise by one within a group, and start again with the next group. Groups of
-/// two rows do not count, since alternating labels look the same.
-fn counts_within(numbers: &[u64], groups: &[String]) -> bool {
-    let (mut steps, mut starts) = (0_usize, 0_usize);
-    for (pair, group) in numbers.windows(2).zip(groups.windows(2)) {
-        if group[0] == group[1] {
-            steps += usize::from(pair[1].checked_sub(pair[0]) == Some(1));
-        } else {
-            starts += usize::from(pair[1] == numbers[0]);
-        }
-    }
-    starts > 0 && steps > starts + 1 && is_nearly_all(steps + starts, numbers.len() - 1)
 }

@@ -5,28 +5,28 @@ pub(super) use fleetune_data::column_names::column_key as key;
 /// Classes and sets of them.
 pub(super) const LABELS: &str = "label labels category categories class classes intent intents \
     sentiment target topic topics emotion emotions tags genres y";
-/// Other answers. Of two columns, that with the earlier word is the answer.
+/// Other answers.
 pub(super) const ANSWERS: &str = "answer answers answerkey output response completion solution \
     target tgt reply assistant summary highlights tldr translation sql json correction corrected \
-    headline abstract docstring code";
+    caption captions transcription";
 /// Words that make a name of [`ANSWERS`] that of an input, as in `sql_prompt`.
 pub(super) const INPUTS: &str = "input source src prompt context";
-/// Texts that say what an image shows.
-pub(super) const CAPTIONS: &str = "caption captions description transcription text latex";
 /// Facts about the file of an image.
 pub(super) const FILE_FACTS: &str = "file filename path width height size format";
-/// Numbers that rate the texts of a row.
-pub(super) const RATINGS: &str = "score similarity relatedness";
+/// Verdicts on an answer.
+pub(super) const RATINGS: &str = "label score rating reward rewards quality correct correctness";
 /// Content of a row, even beside a word of [`METADATA`], as in `user_message`.
 pub(super) const CONTENTS: &str =
     "text sentence message input question prompt query review comment";
 /// Texts that a question is about.
 pub(super) const PASSAGES: &str = "input context passage paragraph article document story text \
     body content dialogue dialog schema table title premise sentence";
+/// Other texts that a model reads, unless the row has a question.
+pub(super) const SUBJECTS: &str = "hypothesis subject description headline tweet source src user";
 /// Facts about a row.
-pub(super) const METADATA: &str = "id ids idx index uid uuid guid unnamed url date time timestamp \
+pub(super) const METADATA: &str = "id ids qid idx index uid uuid guid unnamed url date time timestamp \
     timezone created updated split fold lang language locale license author annotator username \
-    location coord coordinates latitude longitude confidence meta metadata";
+    location coord coordinates latitude longitude confidence count meta metadata";
 /// Metadata, unless the column has sentences.
 pub(super) const ORIGINS: &str = "source user system";
 /// Texts that are written with knowledge of the answer.

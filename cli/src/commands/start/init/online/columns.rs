@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::super::answer::Answer;
 use super::super::as_written::RESERVED;
-use super::super::choice::{Basis, Choice, Role, Usage};
+use super::super::choice::{Choice, Role, Usage};
 use super::super::columns::ColumnArgs;
 use super::super::table::{Column, Table};
 use super::super::turns::has_messages;
@@ -45,7 +45,7 @@ pub(in super::super) fn choice<'a>(
     }
     let is_conversation = matches!(format, DataFormat::Messages | DataFormat::Sharegpt);
     let (answer, reason) = answer_of(table, args, given, is_conversation)?.unzip();
-    let mut choice = Choice { basis: Basis::AsWritten, format: Some(format), ..Choice::default() };
+    let mut choice = Choice { format: Some(format), ..Choice::default() };
     for column in &table.columns {
         let is_input = format == DataFormat::Alpaca && column.is_called("input");
         let (role, reason) = if column.name == prompt.name {

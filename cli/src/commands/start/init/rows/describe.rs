@@ -11,15 +11,14 @@ use fleetune_shared::recipe::sample_by::SampleBy;
 
 use super::super::answer::Answer;
 use super::super::choice::{Choice, Role};
-use super::super::doubts::Doubts;
 use super::super::draft::Draft;
 use super::super::evaluations::Validation;
 use super::super::images::ImageUse;
 use super::super::online::{self, Evidence, Sampling};
-use super::super::question::{Flag, Question};
+use super::super::question::{Question, Undecided};
+use super::super::readings::Readings;
 use super::super::running_text::{self, BLOCK_TOKENS_MAX, Texts};
 use super::super::table::COLUMNS_MAX;
-use super::super::terminal::Terminal;
 use super::super::{base_model, raw_data, turns};
 use super::layout::{describe_layout, model_format};
 use super::survey::Survey;
@@ -29,26 +28,29 @@ use crate::output::Output;
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Reads the data, and adds the keys that say how to read it and which rows to hold out. Breaks off
-/// with further flags if the user answers a question.
+/// with a question if the data can be read in several ways.
 pub(in crate::commands::start::init) fn describe(
     draft: &mut Draft,
     disk: &mut RecipeOnDisk,
     planned: &ResolvedRecipe,
     source: Source<'_>,
-    terminal: &mut Terminal,
     output: &Output,
-) -> Result<ControlFlow<Vec<Flag>, Rows>, Failure> {
+) -> Result<ControlFlow<Question, Rows>, Failure> {
     let (mut found, mut reader) = Survey::of(draft, disk, planned, source.data, output)?;
-    let mut questions = std::mem::take(&mut found.questions);
+    let open_folder = found.open_folder.take();
     let row_reader = RowReader::new(&found.prompting, true)?;
-    let choice = choose(draft, (&found, &row_reader), source, &mut questions)?;
-    if let Some(flags) = terminal.ask(&questions, output)? {
-        return Ok(ControlFlow::Break(flags));
-    }
     missing_images_warning(&found).iter().for_each(|notice| output.notice(notice));
-    let mut choice = choice?;
+    let mut choice = match (choose(draft, (&found, &row_reader), source), open_folder) {
+        (Ok(choice), None) => choice,
+        (Err(Undecided::Refused(failure)), _) => return Err(failure),
+        (Ok(_), Some(question)) | (Err(Undecided::Open(question)), None) => {
+            return Ok(ControlFlow::Break(question));
+        }
+        (Err(Undecided::Open(next)), Some(first)) => {
+            return Ok(ControlFlow::Break(first.followed_by(&next)));
+        }
+    };
     let mut notes = std::mem::take(&mut choice.notices);
-    notes.extend(questions.iter().map(Question::warning));
     notes.extend(describe_table(draft, &found, &choice, source.tools)?);
     notes.extend(describe_layout(draft, disk, planned, &choice, output)?);
     notes.extend(base_model::describe(draft, planned, &found.table, &choice)?);
@@ -94,14 +96,12 @@ pub(in crate::commands::start::init) fn describe(
     }))
 }
 
-/// Gives each column its role, and adds the doubts to `questions`. The inner error is a refusal that an answer
-/// to these questions may settle.
+/// Gives each column its role.
 fn choose<'a>(
     draft: &Draft,
     (Survey { table, recipe, image_use, .. }, reader): (&'a Survey, &RowReader),
     Source { columns, tools, .. }: Source<'_>,
-    questions: &mut Vec<Question>,
-) -> Result<Result<Choice<'a>, Failure>, Failure> {
+) -> Result<Choice<'a>, Undecided> {
     let given = recipe.keys();
     let has_rewards = tools.and_then(Toolbox::reward).is_some() || draft.is_given(&["rewards"]);
     let of_prompts = match online::is_asked(given) {
@@ -109,11 +109,12 @@ fn choose<'a>(
         false => None,
     };
     let choice = of_prompts.map_or_else(|| columns.choose(table, given, reader), Ok);
-    let doubts = Doubts { table, args: columns, given };
-    questions.extend(choice.as_ref().err().and_then(|it| doubts.about_refusal(it)));
-    let choice = image_use.complete(table, choice, columns.names_prompt());
-    questions.extend(choice.iter().flat_map(|it| doubts.about(it)));
-    Ok(choice)
+    let readings = Readings { table, args: columns, given };
+    let choice = image_use.complete(readings, choice)?;
+    match readings.of_format(&choice) {
+        Some(question) => Err(Undecided::Open(question)),
+        None => Ok(choice),
+    }
 }
 
 /// Warns of images that no row names. Plain text beside images gets its warning where the files are selected.

@@ -23,6 +23,8 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 const LENGTH_UNIT: u64 = 64;
 /// Tokens by which a prompt can grow when its answer follows.
 const SEAM_TOKENS: u64 = 4;
+/// Most tokens to which rare long answers raise `max_length`. Beyond it, they would decide the method and the GPUs.
+const RARE_ROW_TOKENS_MAX: u64 = 1024;
 
 /// Tokenises the first rows, and adds the limits of generated answers. Training samples up to `sampled` tokens
 /// after a row, and the model has `limit` positions. Only the fields that follow from tokens are filled.
@@ -63,7 +65,8 @@ pub(super) fn describe(
     let exceed_model = beyond > 0;
     let longest = if exceed_model { limit } else { stats.longest as u64 };
     let for_texts = max_length(&lengths, is_measured.then_some(longest), reserve);
-    let for_rows = for_texts.max(length_for(images) + sampled).min(limit);
+    let for_answers = length_for_answers(&lengths, &answer_lengths, reserve);
+    let for_rows = for_texts.max(for_answers).max(length_for(images) + sampled).min(limit);
     let max_length = tasks::fitting_length(disk, for_rows, limit, tools)?;
     Ok(Rows {
         is_measured,
@@ -103,6 +106,20 @@ pub(in crate::commands::start::init) fn max_length(
     ((2 * usual).min(longest.unwrap_or(u64::MAX)) + reserve).max(1).next_multiple_of(LENGTH_UNIT)
 }
 
+/// Returns a length that holds rare long answers after a usual prompt, as far as that costs little memory. Both lists
+/// are in ascending order, and `reserve` is added.
+pub(in crate::commands::start::init) fn length_for_answers(
+    rows: &[usize],
+    answers: &[usize],
+    reserve: u64,
+) -> u64 {
+    let (Some(usual), Some(longest)) = (rows.get(rows.len() * 99 / 100), rows.last()) else {
+        return 0;
+    };
+    let mut needs = answers.iter().map(|answer| (usual + answer).min(*longest) as u64 + reserve);
+    needs.rfind(|it| *it <= RARE_ROW_TOKENS_MAX).unwrap_or(0).next_multiple_of(LENGTH_UNIT)
+}
+
 /// Returns the tokens for all answers but rare ones that are far longer than the rest. `lengths` are in
 /// ascending order.
 fn answer_tokens(lengths: &[usize]) -> Option<u64> {
@@ -111,8 +128,10 @@ fn answer_tokens(lengths: &[usize]) -> Option<u64> {
     Some(longest.min(2 * usual) as u64 + SEAM_TOKENS)
 }
 
-/// Reads the data by the finished recipe if it shortens rows, and says how many.
+/// Reads the data by the finished recipe if it shortens or drops rows, and says how many. Refuses to drop most
+/// rows unless the user has chosen that.
 pub(in crate::commands::start::init) fn confirm(
+    draft: &Draft,
     disk: &RecipeOnDisk,
     rows: &Rows,
     tools: Option<&Toolbox>,
@@ -136,15 +155,19 @@ pub(in crate::commands::start::init) fn confirm(
              `shorten_prompts_to` and `{key}` keep them whole"
         ));
     }
-    if longer > 0 {
-        let fate = match stats.dropped {
-            0 => String::new(),
-            dropped => format!(", and {dropped} of them would be left out"),
-        };
-        output.warn(&format!(
-            "{longer} of {read} rows have more than {length} tokens{fate}; a higher `{key}` \
-             keeps them whole"
+    let fate = match stats.dropped {
+        0 => String::new(),
+        dropped if dropped == longer => ", and are left out".into(),
+        dropped => format!(", and {dropped} of them are left out"),
+    };
+    let excess = format!("{longer} of {read} rows have more than {length} tokens");
+    if 2 * stats.dropped > read && !draft.is_given(&["over_length"]) {
+        return Err(Failure::new("recipe", excess).hint(
+            "take a model or a GPU that holds longer rows, or add --set over_length=drop to train \
+             on the others",
         ));
+    } else if longer > 0 {
+        output.warn(&format!("{excess}{fate}; a higher `{key}` keeps them whole"));
     }
     Ok(())
 }

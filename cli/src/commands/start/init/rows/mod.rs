@@ -17,10 +17,10 @@ use fleetune_shared::vision::Vision;
 pub(super) use self::describe::describe;
 #[cfg(test)]
 pub(super) use self::layout::describe_templates;
-#[cfg(test)]
-pub(super) use self::lengths::max_length;
 pub(super) use self::lengths::{confirm, length_for};
-use super::choice::Usage;
+#[cfg(test)]
+pub(super) use self::lengths::{length_for_answers, max_length};
+use super::choice::{Role, Usage};
 use super::columns::ColumnArgs;
 use super::draft::Draft;
 use super::evaluations::Validation;
@@ -173,18 +173,29 @@ impl Rows {
             }
         };
         self.put_length(draft, length, &comment);
-        if self.may_exceed(length) && self.sampling.is_some() {
-            draft.put("over_length", "drop", "a prompt that is cut may have lost its question");
-        } else if self.may_exceed(length) {
+        if !self.may_exceed(length) {
+            return;
+        }
+        let has_own_cut = draft.is_given(&["truncation_mode", "packing_strategy"]);
+        if self.sampling.is_some() {
+            return draft.put(
+                "over_length",
+                "drop",
+                "a prompt that is cut may have lost its question",
+            );
+        } else if has_own_cut || self.columns.iter().any(|it| it.role == Role::Text) {
             draft.put("over_length", "truncate", "`drop` leaves longer rows out");
-            // Where answers are long, the limit would shorten the prompts of many rows that fit.
-            if let Some(answer) = self.answer_tokens
-                && answer <= length / 2
-                && !draft.is_given(&["over_length", "truncation_mode", "packing_strategy"])
-            {
-                let comment = "longer prompts lose the middle of their longest cells";
-                draft.put("shorten_prompts_to", length - answer, comment);
-            }
+        } else {
+            draft.put("over_length", "drop", "an answer that is cut would teach no end");
+        }
+        // Where answers are long, the limit would shorten the prompts of many rows that fit.
+        if let Some(answer) = self.answer_tokens
+            && answer <= length / 2
+            && !has_own_cut
+            && !draft.is_given(&["over_length"])
+        {
+            let comment = "longer prompts lose the middle of their longest cells";
+            draft.put("shorten_prompts_to", length - answer, comment);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::super::draft::Draft;
 use super::super::images::ImageUse;
 use super::super::question::Question;
 use super::super::table::Table;
-use super::super::{doubts, raw_data, running_text};
+use super::super::{raw_data, readings};
 use super::COUNTED_MAX;
 use super::layout::tower;
 use crate::Failure;
@@ -30,8 +30,8 @@ pub(super) struct Survey {
     pub(super) image_use: ImageUse,
     /// Advice for images that lie beside the rows, if the model could see them.
     pub(super) image_remedy: Option<String>,
-    /// Doubts about the way in which the files are read.
-    pub(super) questions: Vec<Question>,
+    /// Present if the folder of the images is uncertain.
+    pub(super) open_folder: Option<Question>,
 }
 
 impl Survey {
@@ -45,7 +45,7 @@ impl Survey {
     ) -> Result<(Self, RowFiles), Failure> {
         let files = planned.data.sets.concat();
         let folders = describe_image_folder(draft, planned, &files)?;
-        let mut questions = Vec::from_iter(doubts::image_folder(&folders));
+        let open_folder = readings::of_image_folder(&folders);
         let mut recipe = draft.recipe()?;
         let mut prompting = planned.prompting(Prompting::default())?;
         let mut reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
@@ -71,7 +71,6 @@ impl Survey {
             table = survey(&mut reader, &files, most, output)?;
         }
         if is_running_text(draft, recipe.keys(), &reader, &table) {
-            questions.push(running_text::question());
             draft.put("sample_by", "document", "learn across the ends of lines");
             recipe = draft.recipe()?;
             reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
@@ -95,7 +94,7 @@ impl Survey {
         )?;
 
         let found =
-            Self { table, recipe, prompting, plain_text, image_use, image_remedy, questions };
+            Self { table, recipe, prompting, plain_text, image_use, image_remedy, open_folder };
         Ok((found, reader))
     }
 }

@@ -3,10 +3,11 @@ mod questions;
 mod roles;
 
 use fleetune_estimate::known_config;
+use fleetune_shared::recipe::OverLength;
 use fleetune_shared::{Device, Gpu, ModelSpec, Offer, Recipe};
 
 use super::evaluations::Validation;
-use super::rows::{Rows, max_length};
+use super::rows::{Rows, length_for_answers, max_length};
 use super::*;
 use crate::commands::check::estimate::gpu;
 use crate::fleet::{MeasuredFleet, fleet_of};
@@ -156,7 +157,10 @@ fn the_run_sizes_its_evaluations_unless_its_loss_compares_rows() {
 #[test]
 fn rows_are_shortened_last_and_a_model_that_cannot_fit_is_refused() {
     let file = RecipeKeys::read(&written(gpus(&[8]), 32_768, &[]).unwrap()).unwrap();
-    assert!(file.max_length < Some(32_768) && file.over_length.is_some(), "{file:?}");
+    assert!(
+        file.max_length < Some(32_768) && file.over_length == Some(OverLength::Drop),
+        "{file:?}"
+    );
     assert_eq!(file.shorten_prompts_to, file.max_length.map(|length| length - 8));
     for (gib, keys) in [(4, &["layer_offloading=false"][..]), (2, &[])] {
         let refused = format!("{:?}", written(gpus(&[gib]), 1024, keys));
@@ -219,6 +223,23 @@ fn one_very_long_row_does_not_decide_the_length() {
     assert_eq!(max_length(&[10, 20, 300], Some(300), 0), 320);
     assert_eq!(max_length(&[10, 20, 300], Some(300), 40), 384);
     assert_eq!(max_length(&[10, 20, 300], None, 0), 640);
+}
+
+#[test]
+fn a_rare_long_answer_is_kept_if_that_costs_little_and_is_never_cut() {
+    let with = |usual: usize, rare: &[usize]| [&vec![usual; 999][..], rare].concat();
+    assert_eq!(length_for_answers(&with(40, &[630]), &with(10, &[600]), 0), 640);
+    assert_eq!(length_for_answers(&with(40, &[630, 9030]), &with(10, &[600, 9000]), 0), 640);
+    // A long prompt is shortened instead.
+    assert_eq!(length_for_answers(&with(40, &[630]), &with(10, &[10]), 0), 64);
+    let rows = Rows { longest: 9030, ..rows_of(640) };
+    for (pairs, expected) in
+        [(&[][..], OverLength::Drop), (&["truncation_mode=keep_end"], OverLength::Truncate)]
+    {
+        let mut draft = draft(pairs);
+        rows.describe_length(&mut draft, 640);
+        assert_eq!(draft.written().unwrap().over_length, Some(expected));
+    }
 }
 
 #[test]

@@ -1,134 +1,141 @@
 //! Open questions, on tables in the layouts of public data sets.
 
-use super::super::doubts::image_folder;
 use super::super::first_rows::remedy;
-use super::super::question::{Flag, Question};
-use super::roles::of;
+use super::super::question::{Flag, Question, Undecided};
+use super::super::readings::of_image_folder;
+use super::roles::{Outcome, decide, of};
+use crate::Failure;
 
-/// Returns the flags of some candidates in the notation of [`of`].
-fn flags(question: &Question, chosen: &[usize]) -> Vec<String> {
+fn question(columns: &str, flags: &[&str]) -> Question {
+    match decide(40, columns, flags) {
+        Err(Undecided::Open(question)) => question,
+        other => panic!("{columns}: {:?}", other.map(|it| it.roles)),
+    }
+}
+
+/// Returns the result of each reading of a table, none of which may leave a question.
+fn outcomes(columns: &str, given: &[&str]) -> Vec<Outcome> {
     let word = |flag| match flag {
         Flag::Prompt(name) => format!("prompt={name}"),
         Flag::Answer(name) => format!("answer={name}"),
         Flag::Score(entry) => format!("scorers=[{entry}]"),
         Flag::Set(pair) => pair,
     };
-    question.flags(chosen).into_iter().map(word).collect()
-}
-
-fn borrowed(flags: &[String]) -> Vec<&str> {
-    flags.iter().map(String::as_str).collect()
+    Vec::from_iter(question(columns, given).readings().into_iter().map(|flags| {
+        let words = Vec::from_iter(flags.into_iter().map(word));
+        let added = Vec::from_iter(words.iter().map(String::as_str));
+        of(columns, &[given, &added[..]].concat())
+    }))
 }
 
 #[test]
-fn standard_layouts_and_single_candidates_leave_no_question() {
-    for columns in [
-        "messages:chat id:word category:team",
-        "text:document url:word",
-        "instruction:sentence input:phrase output:word",
-        "instruction:sentence context:document response:phrase category:team",
-        "prompt:phrase chosen:word rejected:sentence score:fraction",
-        "prompt:phrase completion:word label:truth",
-        "premise:sentence hypothesis:phrase label:code idx:number",
-        "id:word title:phrase context:document question:sentence answers:squad",
-        "question:phrase subject:team choices:choices answer:code",
-        "text:phrase label:code label_text:class",
-        "id:word dialogue:document summary:sentence",
+fn an_ambiguous_table_has_complete_flags_for_the_reading_that_its_authors_mean() {
+    for (columns, meant) in [
+        ("translation:wmt", "translation.de -> translation.en"),
+        ("frage:sentence antwort:sentence", "frage -> antwort"),
+        ("text:sentence simplified:sentence", "text -> simplified"),
+        ("problem:sentence solution:document answer:number", "problem -> answer"),
+        ("dialogue:document summary:sentence topic:team", "dialogue -> summary"),
+        ("db_id:team query:sql question:sentence", "question -> query"),
+        ("Body:phrase intent:class topic:team", "Body -> topic"),
+        ("sentence1:sentence sentence2:sentence score:fraction", "sentence1 sentence2 -> score"),
+        ("tweet:sentence target:team stance:class", "tweet target -> stance"),
+        ("text:sentence language:team", "text -> language"),
+        ("id:word title:phrase text:document", "text(text)"),
+        ("text:sentence sentiment:class negativereason:reason", "text -> sentiment"),
+        ("sentence:sentence aspect:word label:class", "sentence aspect -> label"),
+        ("a:word b:word label:class", "a b -> label"),
+        ("question:phrase evidence:document answer:word", "question evidence -> answer"),
+        (
+            "question:sentence exp:document choices:choices cop:code",
+            "question options(choices) -> cop",
+        ),
+        (
+            "text:sentence author_note:document toxic:code rude:bit3 spam:code",
+            "text -> toxic rude spam",
+        ),
+        ("prompt:phrase response:sentence is_safe:truth", "prompt -> response"),
+        ("question:phrase answer:sentence label:code", "question -> answer"),
+        (
+            "question:phrase response_j:sentence response_k:document",
+            "question -> response_j response_k",
+        ),
+        ("messages:chat correct:truth", "conversation(messages)"),
+        ("messages:chat notes:document", "conversation(messages)"),
+        (
+            "prompt:phrase chosen:word rejected:sentence facts:document",
+            "prompt facts -> chosen rejected",
+        ),
+        ("text:lines", "text(text)"),
     ] {
-        let questions = of(columns, &[]).questions;
-        assert!(questions.is_empty(), "{columns}: {questions:?}");
+        let found = Vec::from_iter(outcomes(columns, &[]).into_iter().map(|it| it.roles));
+        assert!(found.iter().any(|it| it == meant), "{columns}: {found:?}");
     }
 }
 
 #[test]
-fn the_flags_of_a_guess_keep_its_roles_and_settle_it() {
+fn a_question_names_what_it_is_about() {
     for (columns, doubt) in [
-        ("translation:wmt", "the answer `translation.de` is a guess"),
-        ("problem:sentence solution:document answer:number", "the answer `answer` is a guess"),
-        ("dialogue:document summary:sentence topic:team", "the answer `topic` is a guess"),
-        ("prompt:phrase response:sentence is_safe:truth", "the answer `response` is a guess"),
-        ("question:phrase response_j:sentence response_k:document", "is a guess"),
-        ("question:phrase evidence:document answer:word", "not see the column `evidence`"),
-        ("sentence:sentence aspect:word label:class", "not see the column `aspect`"),
-        ("prompt:phrase response:sentence reward:fraction", "ignores the column `reward`"),
-        ("question:phrase answer:sentence verdict:twin", "ignores the column `verdict`"),
-        ("messages:chat correct:truth", "ignores the column `correct`"),
-        ("messages:chat notes:document", "not see the column `notes`"),
-        ("prompt:phrase chosen:word rejected:sentence facts:document", "the column `facts`"),
-        ("question:phrase answers:records", "`answers` is learned whole"),
-        ("post:document one:sentence two:sentence labels:code", "`labels` is a guess"),
-        ("text:sentence keyword:word", "plain text, without the column `keyword`"),
+        ("en:sentence de:sentence", "which of the columns `en`, `de` has the answer"),
+        ("text:sentence sentiment:class note:reason", "should read `note`"),
+        ("question:phrase answer:sentence verdict:twin", "`verdict` can rate the answers"),
+        ("prompt:phrase response:sentence reward:fraction", "`reward` can rate the answers"),
+        ("messages:chat notes:document", "would not see `notes`"),
+        ("text:lines", "only a number"),
     ] {
-        let guessed = of(columns, &[]);
-        assert!(guessed.questions[0].doubt.contains(doubt), "{:?}", guessed.questions);
-        let all = Vec::from_iter(guessed.questions.iter().flat_map(|it| flags(it, &it.guess())));
-        let settled = of(columns, &borrowed(&all));
-        assert_eq!(settled.roles, guessed.roles);
-        assert!(settled.questions.is_empty(), "{columns}: {:?}", settled.questions);
+        let found = question(columns, &[]).doubt;
+        assert!(found.contains(doubt), "{columns}: {found}");
+    }
+}
+
+#[test]
+fn a_refusal_has_the_whole_command_of_each_reading() {
+    let arguments = ["init", "--", "m", "my rows.csv"].map(String::from);
+    let answered = [Flag::Score("chrf".into())];
+    let failure = question("en:sentence de:sentence", &[]).refusal(&arguments, &answered);
+    let Failure::Error(report) = failure else { panic!("{failure:?}") };
+    let commands = report.detail.unwrap().json;
+    for (at, answer) in ["en", "de"].into_iter().enumerate() {
+        let expected =
+            format!("fleetune init --score chrf --answer-column {answer} -- m 'my rows.csv'");
+        assert_eq!(commands[at], expected);
     }
 }
 
 #[test]
 fn a_part_of_a_nested_answer_can_be_learned_alone() {
-    let columns = "question:phrase answers:records";
-    let chosen = flags(&of(columns, &[]).questions[0], &[1]);
-    let found = of(columns, &borrowed(&chosen));
-    assert!(found.read.ends_with("phrase 0 => w0"), "{}", found.read);
-    assert_eq!(found.keys["scorers"][0], "rougeL");
-    let found = of("text:phrase captions:captions", &["answer=captions"]);
+    let found = outcomes("question:phrase answers:records", &[]);
+    assert_eq!(found[0].keys["scorers"][0], "json_fields");
+    assert!(found[1].read.ends_with("phrase 0 => w0"), "{}", found[1].read);
+    assert_eq!(found[1].keys["scorers"][0], "rougeL");
+    let found = of("text:phrase captions:captions", &[]);
     assert!(found.read.ends_with("=> A dog sits on step 0."), "{}", found.read);
     assert_eq!(found.keys["scorers"][0], "rougeL");
 }
 
 #[test]
-fn labels_among_lines_of_text_are_doubted() {
-    let found = of("text:lines", &[]).questions;
-    assert!(found[0].doubt.contains("only a number"), "{found:?}");
-}
-
-#[test]
-fn an_id_with_two_values_can_rank_a_pair() {
-    let sides = ["task=dpo", "dataset_columns={chosen: output, rejected: right}"];
-    let found =
-        of("instruction:phrase output:sentence right:document best_id:side", &sides).questions;
-    assert!(found[0].doubt.contains("ignores the column `best_id`"), "{found:?}");
-}
-
-#[test]
-fn a_second_conversation_is_offered_as_a_side_of_pairs() {
-    let found = of("messages:chat other:retort", &[]).questions;
-    assert_eq!(flags(&found[0], &[1]), ["task=dpo"]);
-}
-
-#[test]
-fn a_second_text_beside_options_is_doubted() {
-    let found = of("question:sentence exp:document choices:choices cop:code", &["answer=cop"]);
-    assert!(found.questions[0].doubt.contains("explains the right"), "{:?}", found.questions);
+fn pairs_with_other_names_are_offered_in_both_orders() {
+    let found = outcomes("question:phrase good:sentence bad:document", &["task=dpo"]);
+    let better = Vec::from_iter(found.iter().map(|it| &it.keys["dataset_columns"]["chosen"]));
+    assert_eq!(better, ["good", "bad"]);
+    let readings = question("messages:chat other:retort", &[]).readings();
+    assert_eq!(readings[1][0], Flag::Set("task=dpo".into()));
 }
 
 #[test]
 fn pairs_get_their_question() {
     let found = of("system:sentence input:phrase chosen:word rejected:document", &[]);
-    assert_eq!(found.keys["dataset_columns"]["instruction"], "input");
-    assert!(found.read.contains("phrase 0") && found.questions.is_empty(), "{}", found.read);
+    assert!(found.read.contains("phrase 0"), "{}", found.read);
     let found = of("post:phrase chosen:word rejected:document", &["task=dpo", "prompt=post"]);
     assert_eq!([&found.keys["task"], &found.keys["prompt_template"]], ["dpo", "{{ post }}"]);
 }
 
 #[test]
-fn renamed_pairs_name_a_column_that_can_say_which_is_better() {
-    let sides = ["task=dpo", "dataset_columns={chosen: output, rejected: right}"];
-    let found =
-        of("instruction:phrase output:sentence right:document winner:letter", &sides).questions;
-    assert!(found[0].doubt.contains("ignores the column `winner`"), "{found:?}");
-    assert_eq!(flags(&found[0], &found[0].guess()), ["dataset_format=preference"]);
-}
-
-#[test]
-fn a_single_image_folder_is_a_guess_outside_the_folder_of_the_rows() {
-    assert!(image_folder(&["images".into()]).is_none());
-    let question = image_folder(&["../images".into()]).unwrap();
-    assert_eq!(flags(&question, &question.guess()), ["image_folder=../images"]);
+fn a_single_image_folder_is_uncertain_outside_the_folder_of_the_rows() {
+    assert!(of_image_folder(&[]).is_none() && of_image_folder(&["images".into()]).is_none());
+    let folder = of_image_folder(&["../images".into()]).unwrap();
+    let both = folder.followed_by(&question("en:sentence de:sentence", &[])).readings();
+    assert_eq!(both[1], [Flag::Set("image_folder=../images".into()), Flag::Answer("de".into())]);
 }
 
 #[test]
@@ -140,33 +147,20 @@ fn splits_that_share_an_image_folder_get_a_remedy() {
 #[test]
 fn turns_with_other_keys_are_offered_as_messages() {
     let offered = |columns: &str| {
-        let question = of(columns, &[]).questions.remove(0);
-        let at = question.candidates.iter().position(|it| it.name == "(chats)").unwrap();
-        flags(&question, &[at])
+        let mut candidates = question(columns, &[]).candidates.into_iter();
+        candidates.find(|it| it.name == "(chats)").unwrap().flags
     };
     let expected = [
         "dataset_columns.messages=call",
         r#"message_property_mappings={"role":"by","content":"says"}"#,
         r#"message_roles={"user":"caller","assistant":"clerk"}"#,
     ];
-    assert_eq!(offered("situation:sentence topic:team call:calls"), expected);
+    let set = |pair: &str| Flag::Set(pair.into());
+    assert_eq!(offered("situation:sentence topic:team call:calls"), expected.map(set));
     let expected = [
         "task=dpo",
         "dataset_columns.messages=context",
         r#"message_property_mappings={"content":"text"}"#,
     ];
-    assert_eq!(offered("context:opening chosen:word rejected:chosen"), expected);
-}
-
-#[test]
-fn rows_that_are_numbered_within_groups_can_be_turns() {
-    let doubt = |ids: &str| {
-        let columns = format!("{ids} dialogue:document summary:sentence topic:team");
-        of(&columns, &[]).questions.remove(0).doubt
-    };
-    let found = doubt("conv_id:thread idx:position");
-    assert!(found.contains("`idx` numbers the rows of each `conv_id`"), "{found}");
-    for ids in ["conv_id:thread idx:number", "conv_id:word idx:position"] {
-        assert!(!doubt(ids).contains("numbers the rows"), "{ids}");
-    }
+    assert_eq!(offered("context:opening chosen:word rejected:chosen"), expected.map(set));
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::super::choice::Role;
 use super::super::columns::ColumnArgs;
-use super::super::doubts::Doubts;
-use super::super::question::Question;
+use super::super::question::Undecided;
+use super::super::readings::Readings;
 use super::super::table::{Row, Table};
 use super::super::{labels, rows, score};
 use super::{draft, qwen};
@@ -21,6 +21,7 @@ fn cell(kind: &str, n: usize) -> Value {
     match kind {
         "phrase" => json!(format!("phrase {n}")),
         "sentence" => json!(format!("This is the sentence with number {n} here.")),
+        "rendered" => json!(format!("### This is the sentence with number {n} here. ###")),
         "document" => json!(format!("{n} {}", "word ".repeat(200))),
         "chinese" => json!(format!("这是第{n}个句子")),
         "word" => json!(format!("w{n}")),
@@ -35,7 +36,6 @@ fn cell(kind: &str, n: usize) -> Value {
         "fraction" => json!(n as f64 / 8.0),
         "time" => json!(format!("Mon Apr 06 22:19:{n:02} PDT 2009")),
         "sql" => json!(format!("SELECT name FROM city WHERE id = {n}")),
-        "tokens" => json!(format!("['SELECT', 'w{n}']")),
         "object" => json!({"city": format!("c{n}")}),
         "objects" => json!(vec![json!({"city": format!("c{n}")}); (n + 1) % 3]),
         "json" => json!(format!("{{\"city\": \"c{n}\"}}")),
@@ -52,7 +52,6 @@ fn cell(kind: &str, n: usize) -> Value {
         "arc" => json!({"text": ["dry", "wet"], "label": ["A", "B"]}),
         "stem" => json!({"stem": format!("Why {n}?"), "choices": [
             {"label": "A", "text": "dry"}, {"label": "B", "text": "wet"}]}),
-        "start" => json!("This is the sentence"),
         "gsm8k" => json!(format!("She has {n} + 1000 = <<{n}+1000>> of them.\n#### 1,{n:03}")),
         "squad" => json!({"text": [format!("w{n}")], "answer_start": [0]}),
         "squad2" => json!({"text": set[1..], "answer_start": [0]}),
@@ -67,18 +66,12 @@ fn cell(kind: &str, n: usize) -> Value {
         "calls" => json!([
             {"by": "caller", "says": format!("Why {n}?")}, {"by": "clerk", "says": "Because."}]),
         "lines" => json!([format!("This is line {n} of the file."), "1".to_owned()][n % 2]),
-        "thread" => json!(format!("t{}", n / 4)),
-        "position" => json!(1 + n % 4),
-        "side" => json!(n % 2),
         "opening" => json!([{"role": "human", "text": format!("Why {n}?")}]),
         "reason" => json!([format!("late by {n} hours"), String::new()][n % 2]),
-        "mood" => json!(["negative", "neutral", "negative", "positive"][n % 4]),
-        "gaps" => json!(if n.is_multiple_of(3) { String::new() } else { format!("about {n}") }),
         "empty" => json!(""),
         "user" => json!("a"),
         "assistant" => json!("b"),
         "stop" => json!("stop"),
-        "gold" => json!(if n < 4 { class } else { "" }),
         "twin" => json!(["bad", "good"][n % 2]),
         "telling" => json!(format!("number {n} was judged {class}")),
         _ => panic!("no kind {kind}"),
@@ -94,12 +87,11 @@ pub(super) struct Outcome {
     said: String,
     /// Prompt and answer of the first row, as training reads them.
     pub(super) read: String,
-    pub(super) questions: Vec<Question>,
 }
 
 /// Decides on `count` rows of columns `NAME:KIND`. A flag is `prompt=NAME`, `answer=NAME`,
 /// `label=NAME`, or else a value of `--set`.
-fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, String> {
+pub(super) fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, Undecided> {
     let mut table = Table::default();
     for n in 0..count {
         let columns = columns.split(' ').filter_map(|it| it.split_once(':'));
@@ -118,12 +110,13 @@ fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, String
     let reader_of = |recipe: Recipe| RowReader::new(&prompting_of_recipe(&recipe), true).unwrap();
     let mut draft = draft(&pairs);
     let reader = reader_of(draft.recipe().unwrap());
-    let choice = args.choose(&table, &draft.written().unwrap(), &reader);
-    let choice = choice.map_err(|failure| format!("{failure:?}"))?;
+    let given = draft.written().unwrap();
+    let choice = args.choose(&table, &given, &reader)?;
     assert_eq!(choice.columns.len(), table.columns.len());
-    let questions =
-        Doubts { table: &table, args: &args, given: &draft.written().unwrap() }.about(&choice);
-    let warnings = Vec::from_iter(questions.iter().map(Question::warning));
+    let readings = Readings { table: &table, args: &args, given: &given };
+    if let Some(question) = readings.of_format(&choice) {
+        return Err(Undecided::Open(question));
+    }
     for (key, value, comment) in &choice.keys {
         draft.put(key, value.clone(), comment);
     }
@@ -149,52 +142,45 @@ fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, String
     Ok(Outcome {
         roles: Vec::from_iter(marked).join(" "),
         keys: json!(RecipeKeys::read(&draft.yaml("").unwrap()).unwrap()),
-        said: format!("{warnings:?} {:?} {:?}", choice.notices, choice.columns),
-        questions,
+        said: format!("{:?} {:?}", choice.notices, choice.columns),
         read: format!("{question} => {}", answer["content"].as_str().unwrap_or_default()),
     })
 }
 
 pub(super) fn of(columns: &str, flags: &[&str]) -> Outcome {
-    decide(40, columns, flags).unwrap_or_else(|why| panic!("{columns}: {why}"))
+    decide(40, columns, flags).unwrap_or_else(|why| panic!("{columns}: {why:?}"))
 }
 
 #[test]
 fn two_columns_get_their_roles_and_a_score() {
-    for (columns, score, is_guess) in [
-        ("question:sentence answer:word", "normalized_match", false),
-        ("question:sentence answer:number", "normalized_match", false),
-        ("question:sentence answer:gsm8k", "numeric", false),
-        ("input:sentence output:sentence", "rougeL", false),
-        ("problem:sentence solution:sentence", "rougeL", false),
-        ("query:sentence response:sentence", "rougeL", false),
-        ("instruction:sentence output:sentence", "", false),
-        ("prompt:sentence completion:sentence", "", false),
-        ("prompt:sentence response:sentence", "", false),
-        ("instruction:sentence output:object", "json_fields", false),
-        ("text:document summary:sentence", "rougeL", false),
-        ("text:sentence json:json", "json_fields", false),
-        ("question:sentence sql:sql", "chrf", false),
-        ("source:sentence target:sentence", "chrf", false),
-        ("source:word target:word", "normalized_match", false),
-        ("src:sentence tgt:sentence", "chrf", false),
-        ("article:document highlights:sentence", "rougeL", false),
-        ("dialogue:document summary:sentence", "rougeL", false),
-        ("user:sentence assistant:sentence", "rougeL", false),
-        ("en:sentence de:sentence", "chrf", true),
-        ("frage:sentence antwort:sentence", "rougeL", true),
-        ("text:sentence simplified:sentence", "rougeL", true),
-        ("text:sentence fields:object", "json_fields", true),
-        ("text:sentence entities:objects", "json_fields", true),
+    for (columns, score) in [
+        ("question:sentence answer:word", "normalized_match"),
+        ("question:sentence answer:number", "normalized_match"),
+        ("question:sentence answer:gsm8k", "numeric"),
+        ("input:sentence output:sentence", "rougeL"),
+        ("problem:sentence solution:sentence", "rougeL"),
+        ("query:sentence response:sentence", "rougeL"),
+        ("instruction:sentence output:sentence", ""),
+        ("prompt:sentence completion:sentence", ""),
+        ("prompt:sentence response:sentence", ""),
+        ("instruction:sentence output:object", "json_fields"),
+        ("text:document summary:sentence", "rougeL"),
+        ("text:sentence json:json", "json_fields"),
+        ("question:sentence sql:sql", "chrf"),
+        ("source:sentence target:sentence", "chrf"),
+        ("source:word target:word", "normalized_match"),
+        ("src:sentence tgt:sentence", "chrf"),
+        ("article:document highlights:sentence", "rougeL"),
+        ("dialogue:document summary:sentence", "rougeL"),
+        ("user:sentence assistant:sentence", "rougeL"),
     ] {
         let found = of(columns, &[]);
         let names = Vec::from_iter(columns.split([' ', ':']).step_by(2));
         assert_eq!(found.roles, names.join(" -> "));
         assert_eq!(found.keys["scorers"][0].as_str().unwrap_or_default(), score, "{columns}");
-        assert_eq!(found.said.contains("is a guess"), is_guess, "{columns}: {}", found.said);
         assert!(!found.read.ends_with("=> "), "{columns}: {}", found.read);
     }
-    let scorers = &of("en:sentence zh:chinese", &[]).keys["scorers"];
+    let scorers = &of("en:sentence zh:chinese", &["answer=zh"]).keys["scorers"];
     assert_eq!(*scorers, json!(["chrf", {"bleu": {"tokenize": "zh"}}]));
 }
 
@@ -206,45 +192,49 @@ fn a_list_of_sentences_or_of_one_answer_is_its_text() {
     let found = of("question:sentence answer:single", &[]);
     assert!(found.read.ends_with("=> w0"), "{}", found.read);
     let beside = of("source:abstract title:sentence summary:sentence", &[]);
-    assert!(beside.roles.contains("source") || beside.said.contains("the column `source`"));
+    assert_eq!(beside.roles, "source title -> summary");
 }
 
 #[test]
 fn names_and_values_give_the_roles() {
     for (columns, expected) in [
         ("id:word text:phrase category:class", "text -> category"),
-        ("a:phrase b:phrase explanation:phrase label:code", "a b -> label"),
+        (
+            "premise:sentence hypothesis:phrase explanation:phrase label:code",
+            "premise hypothesis -> label",
+        ),
+        (
+            "sentence1:sentence sentence2:sentence label:code idx:number",
+            "sentence1 sentence2 -> label",
+        ),
         ("text:phrase label:code label_text:class", "text -> label_text"),
         ("Body:phrase team:class split:team", "Body -> team"),
+        ("v1:class v2:sentence", "v2 -> v1"),
+        ("headline:phrase category:team", "headline -> category"),
         ("word:word id:word channel_id:team y:code", "word -> y"),
         ("Body:phrase ShopID:team IntentName:class LabelExplanation:phrase", "Body -> IntentName"),
-        ("label:code sent:time user:word tweet:sentence", "tweet -> label"),
-        ("kurz:sentence lang_text:document", "lang_text -> kurz"),
-        ("kurz:sentence bericht:document", "bericht -> kurz"),
-        ("db_id:team query:sql question:sentence", "question -> query"),
-        ("query:sql query_toks:tokens question:sentence sql:object", "question -> query"),
+        ("label:code sent:time user:word tweet:sentence likes:number", "tweet -> label"),
         ("question:sentence table:object sql:object", "question table -> sql"),
+        ("problem:sentence level:team type:team solution:document", "problem -> solution"),
         (
-            "sql_prompt:sentence sql_context:sentence sql_explanation:sentence sql:sql",
-            "sql_prompt sql_context -> sql",
+            "question:phrase subject:team choices:choices answer:code",
+            "question options(choices) -> answer",
         ),
-        ("problem:sentence solution:document answer:number", "problem -> answer"),
-        ("id:word translation:wmt", "translation.en -> translation.de"),
+        (
+            "instruction:sentence context:document response:phrase category:team",
+            "instruction context -> response",
+        ),
         ("question:sentence passage:document answer:truth", "question passage -> answer"),
         ("Question:sentence A:word B:word Answer:letter", "Question options(A B) -> Answer"),
         ("id:word context:document question:sentence answers:squad", "context question -> answers"),
         ("text:sentence id:word toxic:code rude:bit3 spam:code", "text -> toxic rude spam"),
         (
-            "instruction:sentence input:phrase output:sentence text:document",
+            "instruction:sentence input:phrase output:sentence text:rendered",
             "instruction input -> output",
         ),
-        (
-            "ind:number activity_label:team ctx_a:start ctx:sentence endings:choices label:code",
-            "ctx options(endings) -> label",
-        ),
-        ("messages:chat id:word", "conversation(messages)"),
-        ("prompt:phrase chosen:word rejected:phrase id:word", "prompt -> chosen rejected"),
-        ("text:sentence source:class url:word meta:object", "text(text)"),
+        ("messages:chat id:word category:team", "conversation(messages)"),
+        ("prompt:phrase chosen:word rejected:phrase score:fraction", "prompt -> chosen rejected"),
+        ("text:sentence source:word url:word meta:object", "text(text)"),
         ("id:number poem:sentence", "text(poem)"),
     ] {
         assert_eq!(of(columns, &[]).roles, expected, "{columns}");
@@ -256,8 +246,6 @@ fn training_reads_the_rows_as_their_roles_say() {
     for (columns, expected) in [
         ("text:phrase json:object", "phrase 0 => {\"city\": \"c0\"}"),
         ("text:phrase json:python", "phrase 0 => {\"city\": \"c0\"}"),
-        ("translation:wmt", "day 0 => Tag 0"),
-        ("translation:wmt_text", "day 0 => Tag 0"),
         ("question:phrase A:word B:phrase answer:code", "A: w0\nB: phrase 0 => A"),
         ("question:phrase choices:choices answer:code", "phrase 0\nA. dry\nB. wet 0\n => A"),
         ("question:phrase choices:choices answer:from1", "B. wet 0\n => A"),
@@ -271,11 +259,18 @@ fn training_reads_the_rows_as_their_roles_say() {
         ("text:phrase labels:pandas", "phrase 0 => joy, love"),
         ("text:phrase tags:semicolons", "phrase 0 => joy, love"),
         ("text:phrase toxic:code rude:bit3 spam:code", "phrase 0 => rude"),
-        ("e-mail:phrase not:phrase label:class", "e-mail: phrase 0\nnot: phrase 0 => negative"),
     ] {
         let read = of(columns, &[]).read;
         assert!(read.ends_with(expected), "{columns}: {read:?}");
     }
+    for columns in ["translation:wmt", "translation:wmt_text"] {
+        assert!(
+            of(columns, &["answer=translation.de"]).read.ends_with("day 0 => Tag 0"),
+            "{columns}"
+        );
+    }
+    let read = of("e-mail:phrase not:phrase label:class", &["prompt=e-mail", "prompt=not"]).read;
+    assert!(read.ends_with("e-mail: phrase 0\nnot: phrase 0 => negative"), "{read:?}");
 }
 
 #[test]
@@ -310,7 +305,10 @@ fn the_keys_follow_from_the_columns() {
         assert_eq!(of(columns, &[]).keys[key], expected, "{columns}");
     }
     let tickets = "system:team body:phrase category:class";
-    assert_eq!(of(tickets, &["answer=system"]).keys["dataset_columns"], json!({"label": "system"}));
+    assert_eq!(
+        of(tickets, &["answer=system", "prompt=body"]).keys["dataset_columns"],
+        json!({"label": "system"})
+    );
     let asked = of(tickets, &["prompt=system", "prompt=body"]);
     assert!(asked.keys["dataset_columns"].is_null() && asked.read.contains("system: Mail"));
 }
@@ -331,24 +329,13 @@ fn every_accepted_answer_counts_unless_rows_would_go_unscored() {
 }
 
 #[test]
-fn plain_text_names_the_columns_that_it_misses() {
-    for (columns, missed) in [
-        ("text:phrase label:fraction", "column `label`"),
-        ("text:phrase team:team mood:class", "columns `team`, `mood`"),
-        ("text:phrase label:team category:class", "columns `label`, `category`"),
-        ("id:word title:phrase text:document", "column `title`"),
-    ] {
-        let found = of(columns, &[]);
-        assert_eq!(found.roles, "text(text)", "{columns}");
-        assert!(found.said.contains(&format!("without the {missed};")), "{}", found.said);
-    }
-    assert!(!of("text:phrase source:class", &[]).said.contains("Warning"));
-}
-
-#[test]
-fn flags_and_keys_go_before_the_guess() {
+fn flags_and_keys_go_before_names() {
     for (columns, flags, expected) in [
-        ("text:phrase intent:class topic:team", &["label=Topic"][..], "text -> topic"),
+        (
+            "text:phrase intent:class topic:team",
+            &["label=Topic", "prompt=text"][..],
+            "text -> topic",
+        ),
         ("a:word b:word label:class", &["prompt=b", "prompt=a"], "a b -> label"),
         ("text:document summary:sentence", &["answer=text"], "summary -> text"),
         ("translation:wmt", &["answer=translation.en"], "translation.de -> translation.en"),
@@ -374,36 +361,30 @@ fn flags_and_keys_go_before_the_guess() {
 #[test]
 fn a_refusal_names_the_flags() {
     for (columns, flags, expected) in [
-        ("Body:phrase intent:class topic:team", &[][..], "`intent`, `topic` has the answer"),
-        ("s1:sentence s2:sentence label:fraction", &[], "`s1`, `s2`, `label` has the answer"),
-        ("sentence1:sentence sentence2:sentence score:fraction", &[], "`score` has the answer"),
-        ("a:word b:word label:class", &[], "has the prompt"),
-        ("text:empty label:class", &[], "`text` is empty in every row"),
+        ("text:empty label:class", &[][..], "`text` is empty in every row"),
         ("question:empty answer:word", &[], "`question` is empty in every row"),
         ("text:phrase label:class", &["answer=lable"], "one of the columns `text`, `label`"),
         ("text:phrase a:word b:word", &["answer=a", "answer=b"], "0 or 1"),
     ] {
-        let why = decide(40, columns, flags).err().expect(columns);
+        let why = format!("{:?}", decide(40, columns, flags).err().expect(columns));
         assert!(why.contains(expected) && why.contains("--answer-column"), "{why}");
     }
 }
 
 #[test]
-fn a_column_that_gives_the_label_away_is_left_out_or_warned_of() {
+fn a_chosen_column_that_gives_the_label_away_is_warned_of() {
+    let flags = ["answer=sentiment", "prompt=text", "prompt=note"];
     for (kind, evidence) in [
         ("reason", "never for `positive`"),
         ("twin", "goes with one class"),
         ("telling", "contains the label"),
     ] {
         let columns = format!("text:sentence sentiment:class note:{kind}");
-        for (flags, roles) in [(&[][..], "text"), (&["prompt=text", "prompt=note"], "text note")] {
-            let found = of(&columns, flags);
-            assert_eq!(found.roles, format!("{roles} -> sentiment"));
-            assert!(found.said.contains("`note` may give") && found.said.contains(evidence));
-        }
-        assert!(!decide(6, &columns, &[]).unwrap().said.contains("may give"), "{kind}");
+        let found = of(&columns, &flags);
+        assert!(found.said.contains("`note` may give") && found.said.contains(evidence));
+        assert!(!decide(6, &columns, &flags).unwrap().said.contains("may give"), "{kind}");
     }
-    let innocent = of("text:sentence sentiment:class serial:word team:team note:phrase", &[]);
+    let innocent = of("text:sentence sentiment:class note:phrase", &flags);
     assert!(!innocent.said.contains("may give"), "{}", innocent.said);
 }
 
@@ -436,20 +417,6 @@ fn a_first_row_that_was_read_as_the_header_is_pointed_out() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn the_airline_tweets_are_classified_by_their_text() {
-    let columns = "tweet_id:number airline_sentiment:class airline_sentiment_confidence:fraction \
-        negativereason:reason airline:team airline_sentiment_gold:gold name:word text:sentence \
-        retweet_count:number tweet_created:time tweet_location:phrase user_timezone:sentence";
-    // The larger table is sampled.
-    for count in [60, 4_500] {
-        let found = decide(count, columns, &[]).unwrap();
-        assert_eq!(found.roles, "text -> airline_sentiment");
-        assert!(found.said.contains("`negativereason` may give"), "{}", found.said);
-    }
-}
-
-#[test]
 fn a_model_without_a_chat_template_gets_a_cue_for_its_answer() {
     let mut table = Table::default();
     for n in 0..4 {
@@ -465,25 +432,8 @@ fn a_model_without_a_chat_template_gets_a_cue_for_its_answer() {
 }
 
 #[test]
-fn a_column_with_many_empty_cells_is_guessed_only_if_all_classes_fill_it() {
-    let tweets = "airline_sentiment:mood negativereason:reason text:sentence";
-    for count in [12, 36] {
-        let found = decide(count, tweets, &[]).unwrap();
-        assert_eq!(found.roles, "text -> airline_sentiment");
-        assert!(found.said.contains("empty in many rows"), "{}", found.said);
-        for (columns, flags, expected) in [
-            (tweets, &["prompt=negativereason"][..], "negativereason -> airline_sentiment"),
-            ("label:mood subject:gaps text:sentence", &[], "subject text -> label"),
-            ("label:mood name:word note:reason", &[], "note -> label"),
-        ] {
-            assert_eq!(decide(count, columns, flags).unwrap().roles, expected);
-        }
-    }
-}
-
-#[test]
 fn a_generated_conversation_is_read_from_its_messages_alone() {
     let columns = "question:user answer:assistant completion:assistant finish_reason:stop \
                    reward:fraction rewards:object messages:chat";
-    assert_eq!(of(columns, &[]).roles, "conversation(messages)");
+    assert_eq!(of(columns, &["dataset_format=messages"]).roles, "conversation(messages)");
 }
