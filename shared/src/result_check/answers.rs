@@ -1,13 +1,13 @@
-//! Faults that the kept answers of a run show: they are empty, repeat themselves, or do not end.
+//! Faults that the kept answers of a run show: they are empty, repeat themselves, do not end, or are all alike.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::RunRecords;
 use super::causes::{SAME_CAUSE, has_high_rate, why_unlearned, why_unwritten};
 use super::evidence::{Finding, of_faults};
-use super::records::{Record, RunAnswers};
+use super::records::{Kept, Record, RunAnswers};
 use crate::Recipe;
 use crate::recipe::{DpoLoss, Objective};
 
@@ -16,6 +16,8 @@ const COPIES_MIN: usize = 3;
 const REPEATED_BYTES_MIN: usize = 60;
 /// Longest text whose copies are looked for.
 const PERIOD_BYTES_MAX: usize = 600;
+/// One answer to all questions is a fault if these expect so many others. Two can be the classes of a small sample.
+const OTHER_ANSWERS_MIN: usize = 3;
 /// Number of answers that are shown, and the most characters of each text.
 const SHOWN: usize = 3;
 const SHOWN_CHARS_MAX: usize = 300;
@@ -141,7 +143,32 @@ pub(super) fn check(
         };
         format!("{}; {}{limit}", counts(faulty, all.len()), remedy(run, faulty, is_explained))
     });
+    let warning = warning.or_else(|| {
+        let fault = one_answer_to_all(&answers.own).filter(|_| !is_explained)?;
+        Some(format!("{fault}; {}", why_unlearned(run)))
+    });
     (warning, all.iter().take(SHOWN).map(Judged::shown).collect())
+}
+
+/// Describes a result that gives one answer to nine of ten questions, although they expect many. Labels have their own
+/// rule, which knows the sizes of their classes.
+fn one_answer_to_all(own: &Kept) -> Option<String> {
+    let asked = own.replies.iter().filter(|it| it.expected.is_some() && !it.continues_text);
+    let mut by_answer: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
+    asked.for_each(|it| by_answer.entry(it.raw.trim()).or_default().push(it));
+    let all: usize = by_answer.values().map(Vec::len).sum();
+    let (answer, alike) = by_answer.into_iter().max_by_key(|(_, rows)| rows.len())?;
+    let wrong = alike.iter().filter(|it| it.correct != Some(true)).map(|it| it.expected().trim());
+    let others = BTreeSet::from_iter(wrong.filter(|it| *it != answer));
+    let is_fault = 10 * alike.len() >= 9 * all
+        && others.len() >= OTHER_ANSWERS_MIN
+        && own.scored.analysis().labels.is_none();
+    is_fault.then(|| {
+        let (alike, others) = (alike.len(), others.len());
+        format!(
+            "{alike} of {all} questions get the same answer, although they expect {others} others"
+        )
+    })
 }
 
 /// Returns whether the objective learns to write answers, and not only to rank them.

@@ -162,13 +162,30 @@ fn the_selecting_scorer_must_beat_a_copy_of_the_question() {
         [(0.5, &["no better than a copy of the question: rougeL 0.5000"][..]), (0.9, &[])]
     {
         let line = |row: usize| {
-            let mut line = judged(row, &format!("Text {row}"), "Other");
+            let mut line = judged(row, &format!("Text {row}"), &format!("Other {row}"));
             line["scores"] = json!({"rougeL": score});
             line["baselines"] = json!({"copied_question": {"scores": {"rougeL": 0.8}}});
             line
         };
         assert_warns(&of_answers(keys, &Vec::from_iter((0..12).map(line)), &[]), parts);
     }
+}
+
+#[test]
+fn one_answer_to_all_questions_gets_a_warning_in_free_text() {
+    const USUAL: &str = "In the hold.";
+    let rows = |usual: usize, alike: usize| {
+        Vec::from_iter((0..10).map(|row| {
+            let expected = if row < usual { USUAL.into() } else { format!("In box {row}.") };
+            let said = if row < alike { USUAL.into() } else { format!("In bag {row}.") };
+            judged(row, &expected, &said)
+        }))
+    };
+    let fault = ["10 of 10 questions get the same answer", "expect 7 others", "learned too little"];
+    assert_warns(&of_answers("", &rows(3, 10), &[]), &fault);
+    assert_warns(&of_answers("", &rows(3, 9), &[]), &["9 of 10 questions"]);
+    assert_warns(&of_answers("", &rows(3, 5), &[]), &[]);
+    assert_warns(&of_answers("", &rows(10, 10), &[]), &[]);
 }
 
 #[test]
