@@ -135,9 +135,7 @@ impl Merge {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let onto = self.onto();
         if self.ignores_4bit_flags() {
-            context
-                .output
-                .warn("the --bnb-4bit flags have no effect without `--onto dequantized-4bit`");
+            return Err(Failure::usage("the --bnb-4bit flags need `--onto dequantized-4bit`"));
         }
         let rounding = self.rounding.map(|rounding| match rounding {
             Rounding::Nearest => MergeRounding::Nearest,

@@ -97,7 +97,7 @@ fn the_sweep_of_a_pipeline_takes_a_list_and_more_values() {
 
 #[test]
 #[ignore = "slow"]
-fn an_added_value_names_a_stage_and_a_stage_warns_of_one_in_its_list() {
+fn an_added_value_names_a_stage_and_a_stage_refuses_one_in_its_list() {
     let lab = Lab::new();
     lab.recipe("r", &json!({"max_steps": 1, "test_split_size": 2}));
     lab.json("submit r.yaml --name two --wait");
@@ -107,7 +107,7 @@ fn an_added_value_names_a_stage_and_a_stage_warns_of_one_in_its_list() {
             .to_string()
     };
     lab.write("p.yaml", &pipeline("job:two"));
-    lab.run("pipeline p.yaml --dry-run", 0, "`job:two` means your job of that name");
+    lab.run("pipeline p.yaml --dry-run", 1, "`job:two` cannot mean the stage");
 
     lab.write("p.yaml", &pipeline("job:1"));
     let stages = lab.json("pipeline p.yaml --wait")["stages"].clone();

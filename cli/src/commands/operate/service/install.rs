@@ -50,11 +50,10 @@ impl Install {
         self.dry_run |= take_flag(&mut self.options, "--dry-run");
         let (scope, installer) = (self.scope.scope()?, installer()?);
         let unit = Unit::new(&scope, self.part, self.options, &installer)?;
-        if unit.options.iter().any(|word| word.starts_with("--exit-after-idle")) {
-            context.output.warn(
-                "systemd restarts an agent with --exit-after-idle as a new one, which undoes a \
-                 pause or a drain; leave that option out",
-            );
+        if exits_when_idle(&unit.options) {
+            let why = "systemd restarts an agent with --exit-after-idle as a new one, which undoes a \
+                pause or a drain";
+            return Err(Failure::usage(why).hint("leave that option out"));
         }
         let text = unit_file(&unit, &installer)?;
         let (name, path) = (&unit.name, scope.unit_path(&unit.name));
@@ -106,6 +105,12 @@ fn take_flag(options: &mut Vec<String>, flag: &str) -> bool {
     options.len() < before
 }
 
+/// Returns whether the options of an agent give it a time after which it exits.
+fn exits_when_idle(options: &[String]) -> bool {
+    let mut words = options.iter().flat_map(|word| word.splitn(2, '='));
+    words.any(|word| word == "--exit-after-idle") && words.next() != Some("never")
+}
+
 /// Returns an error for a program that a confined service cannot read.
 fn refuse_home(program: &Path) -> Result<(), Failure> {
     if !["/home", "/root", "/run/user"].iter().any(|folder| program.starts_with(folder)) {
@@ -131,4 +136,22 @@ fn installer() -> Result<Installer, Failure> {
             Err(error) => return Err(failed(GPU_CONTROL, error)),
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_time_makes_an_agent_exit() {
+        for (line, expected) in [
+            ("--name a --exit-after-idle 5m", true),
+            ("--exit-after-idle=5m", true),
+            ("--exit-after-idle=never", false),
+            ("--name a", false),
+        ] {
+            let options = Vec::from_iter(line.split(' ').map(String::from));
+            assert_eq!(exits_when_idle(&options), expected, "{line}");
+        }
+    }
 }
