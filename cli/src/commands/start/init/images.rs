@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use fleetune_data::rows::image_columns::ImageColumns;
-use fleetune_images::formats::is_image_file;
 use fleetune_images::image::Image;
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::RowLayout;
@@ -17,9 +16,10 @@ use serde_json::{Value, json};
 
 use super::choice::{Choice, Role, Usage};
 use super::draft::Draft;
-use super::question::{Candidate, Flag, Question, Undecided};
-use super::readings::{Readings, WHICH_PROMPT};
-use super::table::{Column, Table};
+use super::image_cells::has_files;
+use super::question::{Candidate, Flag, Question, Undecided, WHICH_PROMPT};
+use super::readings::Readings;
+use super::table::Table;
 use crate::Failure;
 use crate::output::LARGE_IMAGE_TOKENS;
 
@@ -250,27 +250,5 @@ impl Unseen {
             .notices
             .push(Notice::warning(format!("{subject}; only the text is learned; {remedy}")));
         Ok(choice)
-    }
-}
-
-/// Returns whether the cells of a column look like images or lists of them.
-pub(super) fn has_files(column: &Column) -> bool {
-    let is_empty = |cell: &Value| cell.as_array().is_some_and(Vec::is_empty);
-    column.filled().any(is_file) && column.mostly(|cell| is_file(cell) || is_empty(cell))
-}
-
-fn is_file(cell: &Value) -> bool {
-    match cell {
-        // A list in a table is text.
-        Value::String(text) => {
-            text.starts_with("data:image/")
-                || is_image_file(text.trim_end_matches([']', '"', '\'', ' ']))
-        }
-        Value::Array(all) => all.first().is_some_and(is_file),
-        // `datasets` stores an image as `{bytes, path}`, and often without the path.
-        Value::Object(keys) => {
-            is_file(&cell["path"]) || cell["path"].is_null() && keys.contains_key("bytes")
-        }
-        _ => false,
     }
 }

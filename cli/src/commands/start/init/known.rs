@@ -4,7 +4,7 @@ use fleetune_data::question_and_answer;
 
 use super::answer::{Answer, Kind};
 use super::table::{Column, Table, is_list, names};
-use super::{images, options, turns, words};
+use super::{image_cells, options, turns, words};
 
 /// Fewest columns of 0 and 1 that are taken for labels.
 const BINARY_MIN: usize = 3;
@@ -39,7 +39,7 @@ pub(super) fn contents(table: &Table) -> Vec<&Column> {
         let is_fact = it.is_metadata()
             || is_constant
             || table.has_images() && it.is_named(words::FILE_FACTS)
-            || images::has_files(it);
+            || image_cells::has_files(it);
         it.cells > 0 && (!is_fact || is_long_text(it))
     })
 }

@@ -2,14 +2,20 @@
 
 use std::fmt;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::choice::FLAGS;
+use super::table::text_of;
 use crate::Failure;
-use crate::output::sanitize_line;
+use crate::output::{sanitize_line, shortened};
 
 /// Most commands that a refusal lists.
 const READINGS_MAX: usize = 20;
+/// Number of cells that a candidate shows, and the characters of each.
+const SAMPLES: usize = 3;
+const SAMPLE_CHARS: usize = 60;
+pub(super) const WHICH_ANSWER: &str = "What should the model learn to write?";
+pub(super) const WHICH_PROMPT: &str = "What should the model read?";
 
 /// Flag of `init` with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +43,11 @@ impl fmt::Display for Flag {
 /// Returns flags as they are typed in a shell.
 pub(super) fn typed(flags: &[Flag]) -> String {
     Vec::from_iter(flags.iter().map(Flag::to_string)).join(" ")
+}
+
+/// Returns the beginnings of the first cells.
+pub(super) fn sample<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
+    Vec::from_iter(cells.take(SAMPLES).map(|it| shortened(&text_of(it), SAMPLE_CHARS))).join(" | ")
 }
 
 /// Reason why rows get no recipe.

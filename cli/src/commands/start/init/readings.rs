@@ -6,21 +6,15 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, Kind};
 use super::choice::{Choice, Role};
-use super::columns::ColumnArgs;
-use super::question::{Candidate, Flag, Question};
+use super::column_args::ColumnArgs;
+use super::question::{Candidate, Flag, Question, WHICH_ANSWER, WHICH_PROMPT, sample};
 use super::roles::Task;
-use super::table::{Column, Table, contains, names, nested, text_of};
+use super::table::{Column, Table, contains, names, nested};
 use super::turns::{self, has_messages};
 use super::{known, online, words};
-use crate::output::shortened;
 
-/// Number of cells that a candidate shows, and the characters of each.
-const SAMPLES: usize = 3;
-const SAMPLE_CHARS: usize = 60;
 /// Most steps from a nested answer to a part that can be learned alone.
 const PART_DEPTH_MAX: usize = 3;
-const WHICH_ANSWER: &str = "What should the model learn to write?";
-pub(super) const WHICH_PROMPT: &str = "What should the model read?";
 
 /// A table, with the flags and keys that the user has given.
 #[derive(Clone, Copy)]
@@ -243,11 +237,6 @@ pub(super) fn of_image_folder(folders: &[String]) -> Option<Question> {
     let doubt = format!("cannot tell whether the images are those in `{}`", folders.join("` or `"));
     let candidates = folders.iter().map(candidate).collect();
     is_open.then(|| Question::one_of("Which folder has the images?", doubt, candidates))
-}
-
-/// Returns the beginnings of the first cells.
-pub(super) fn sample<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
-    Vec::from_iter(cells.take(SAMPLES).map(|it| shortened(&text_of(it), SAMPLE_CHARS))).join(" | ")
 }
 
 /// Returns the paths at which all cells have text, such as `[0]["answer"]`, each with a sample.

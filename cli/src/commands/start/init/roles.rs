@@ -6,10 +6,9 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, Kind};
 use super::choice::{Choice, Role, Usage, unclear};
-use super::question::{Candidate, Flag, Question, Undecided};
-use super::readings::{WHICH_PROMPT, sample};
+use super::question::{Candidate, Flag, Question, Undecided, WHICH_PROMPT, sample};
 use super::table::{Column, Table, contains, is_code, names, text_of};
-use super::{giveaway, images, known, options, words};
+use super::{giveaway, image_cells, known, options, words};
 use crate::Failure;
 
 /// A table whose answer is known.
@@ -112,7 +111,8 @@ impl<'a> Task<'a> {
         let sure = self.table.those(|it| is_free(it) && is_sure(it));
         let mut open = self.table.those(|it| is_free(it) && self.role(it).is_none());
         if sure.is_empty() && open.is_empty() && self.needs_column() {
-            open = self.table.those(|it| is_free(it) && it.cells > 0 && !images::has_files(it));
+            open =
+                self.table.those(|it| is_free(it) && it.cells > 0 && !image_cells::has_files(it));
             // In a table such as `id,source,target`, `source` is no metadata.
             if open.iter().any(|it| it.is_called(words::ORIGINS)) {
                 open.retain(|it| it.is_called(words::ORIGINS));

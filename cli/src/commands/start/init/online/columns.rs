@@ -6,7 +6,7 @@ use serde_json::json;
 use super::super::answer::Answer;
 use super::super::as_written::RESERVED;
 use super::super::choice::{Choice, Role, Usage};
-use super::super::columns::ColumnArgs;
+use super::super::column_args::ColumnArgs;
 use super::super::table::{Column, Table};
 use super::super::turns::has_messages;
 use super::super::words;

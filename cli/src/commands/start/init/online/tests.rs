@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::super::columns::ColumnArgs;
+use super::super::column_args::ColumnArgs;
 use super::super::table::Table;
 use super::reward::{Checkable, table_of};
 use super::*;

@@ -21,7 +21,7 @@ pub(super) use self::lengths::{confirm, length_for};
 #[cfg(test)]
 pub(super) use self::lengths::{length_for_answers, max_length};
 use super::choice::{Role, Usage};
-use super::columns::ColumnArgs;
+use super::column_args::ColumnArgs;
 use super::draft::Draft;
 use super::evaluations::Validation;
 use super::online::Sampling;

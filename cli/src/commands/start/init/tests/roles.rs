@@ -7,7 +7,7 @@ use fleetune_shared::recipe::asking::prompting_of_recipe;
 use serde_json::{Value, json};
 
 use super::super::choice::Role;
-use super::super::columns::ColumnArgs;
+use super::super::column_args::ColumnArgs;
 use super::super::question::Undecided;
 use super::super::readings::Readings;
 use super::super::table::{Row, Table};
