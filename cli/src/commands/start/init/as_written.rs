@@ -2,7 +2,6 @@
 //! that the user's keys or an adapter describe.
 
 use fleetune_data::column_names::ExamplePart;
-use fleetune_data::format::checks::pairs::question_of_pair;
 use fleetune_data::{RowReader, question_and_answer};
 use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeKeys, RowLayout};
 use serde_json::json;
@@ -83,8 +82,7 @@ fn is_inherited_class(answer: &Answer<'_>, layout: &RowLayout) -> bool {
         && layout.completion_template.as_ref().is_some_and(|it| answer.is_written_by(it))
 }
 
-/// Gives preference rows the prompt that flags have `asked` for, or else a question that their format
-/// would not read.
+/// Gives preference rows the prompt that flags have `asked` for.
 pub(super) fn add_prompt(
     choice: &mut Choice<'_>,
     table: &Table,
@@ -92,20 +90,7 @@ pub(super) fn add_prompt(
     asked: &[&Column],
     reader: &RowReader,
 ) {
-    if given.prompt_template.is_some() {
-        return;
-    }
-    if asked.is_empty() {
-        if choice.format == Some(DataFormat::Preference)
-            && given.dataset_columns.is_none()
-            && given.init_adapter.is_none()
-            && let Some(name) = question_of_pair(&table.first)
-            && let Some(it) = choice.columns.iter_mut().find(|it| it.name == *name)
-        {
-            (it.role, it.reason) = (Role::Prompt, "named as a question".into());
-            choice.keys.push(("dataset_columns", json!({"instruction": name}), "the user's turn"));
-            add_reserved(choice, table, reader);
-        }
+    if given.prompt_template.is_some() || asked.is_empty() {
         return;
     }
     let mut is_changed = false;

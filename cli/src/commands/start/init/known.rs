@@ -38,6 +38,8 @@ pub(super) fn contents(table: &Table) -> Vec<&Column> {
             && !lists.iter().any(|list| it.is_called(list));
         let is_fact = it.is_metadata()
             || is_constant
+            // Training leaves out the rows that such a flag excludes.
+            || it.is_called("train trainable weight") && it.has_codes() && it.counts.len() <= 2
             || table.has_images() && it.is_named(words::FILE_FACTS)
             || image_cells::has_files(it);
         it.cells > 0 && (!is_fact || is_long_text(it))

@@ -159,7 +159,9 @@ impl<'a> Readings<'a, '_> {
     /// Asks about texts and ratings that a standard `format` does not read, unless keys describe the rows.
     fn of_unread(self, choice: &Choice<'_>, format: DataFormat) -> Option<Question> {
         let (table, given) = (self.table, self.given);
-        if self.is_prompt_chosen()
+        // Rewards can read any column.
+        if online::is_asked(given)
+            || self.is_prompt_chosen()
             || self.args.answers().next().is_some()
             || given.completion_template.is_some()
             || given.dataset_format.is_some()
@@ -171,14 +173,13 @@ impl<'a> Readings<'a, '_> {
         let used = table.those(|it| choice.role_of(&it.name) != Role::LeftOut);
         let mut unread = known::contents(table);
         unread.retain(|it| !it.is_among(&used) && !it.is_named(words::EXPLANATIONS));
-        // Rewards can read any column, and these formats say themselves which answers are good.
-        let is_online = online::is_asked(given);
+        // These formats say themselves which answers are good.
         let is_rated = matches!(format, DataFormat::Preference | DataFormat::Kto);
-        let rating =
-            unread.iter().copied().find(|it| !is_online && !is_rated && known::is_rating(it));
+        let rating = unread.iter().copied().find(|it| !is_rated && known::is_rating(it));
         unread.retain(|it| {
             let is_text = it.is_called(words::PASSAGES) && it.has_sentences()
-                || !is_online && (known::is_long_text(it) || has_messages(it));
+                || known::is_long_text(it)
+                || has_messages(it);
             let is_copy = used.iter().any(|whole| contains(whole, it))
                 || used.iter().all(|part| contains(it, part));
             is_text && !is_copy
@@ -194,14 +195,21 @@ impl<'a> Readings<'a, '_> {
         let task = choice.keys.iter().find(|(key, ..)| *key == "task" && given.task.is_none());
         let task = task.and_then(|(_, name, _)| name.as_str());
         let task = Vec::from_iter(task.map(|name| Flag::Set(format!("task={name}"))));
-        let kept = vec![Flag::Set(format!("dataset_format={}", json!(format).as_str()?))];
-        let mut candidates = vec![Candidate::new("(nothing else)", "the rows as they are", kept)];
         let has_turns = used.iter().chain(&unread).any(|it| has_messages(it));
+        let is_asked = |it: &Column| {
+            choice.role_of(&it.name).is_asked() && !choice.reserved.contains(&it.name)
+        };
+        let kept = match table.those(is_asked)[..] {
+            // Training leaves a passage out only by a template.
+            [question] if !has_turns && unread.iter().any(|it| it.is_called(words::PASSAGES)) => {
+                format!("prompt_template={}", question.template(table, 1))
+            }
+            _ => format!("dataset_format={}", json!(format).as_str()?),
+        };
+        let mut candidates =
+            vec![Candidate::new("(nothing else)", "the rows as they are", vec![Flag::Set(kept)])];
         if is_rated && !has_turns {
-            let asked = table.those(|it| {
-                it.is_among(&unread)
-                    || choice.role_of(&it.name).is_asked() && !choice.reserved.contains(&it.name)
-            });
+            let asked = table.those(|it| it.is_among(&unread) || is_asked(it));
             let flags = asked.iter().map(|it| Flag::Prompt(it.name.clone())).collect();
             candidates.push(Candidate::new("(all)", names(&asked), flags));
         } else if format == DataFormat::Preference && !used.iter().any(|it| has_messages(it)) {

@@ -66,6 +66,10 @@ fn an_ambiguous_table_has_complete_flags_for_the_reading_that_its_authors_mean()
             "prompt:phrase chosen:word rejected:sentence facts:document",
             "prompt facts -> chosen rejected",
         ),
+        (
+            "prompt:phrase chosen:word rejected:sentence context:document",
+            "prompt -> chosen rejected",
+        ),
         ("text:lines", "text(text)"),
     ] {
         let found = Vec::from_iter(outcomes(columns, &[]).into_iter().map(|it| it.roles));

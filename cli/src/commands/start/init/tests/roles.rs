@@ -209,6 +209,7 @@ fn names_and_values_give_the_roles() {
         ),
         ("text:phrase label:code label_text:class", "text -> label_text"),
         ("Body:phrase team:class split:team", "Body -> team"),
+        ("question:phrase answer:word train:truth", "question -> answer"),
         ("v1:class v2:sentence", "v2 -> v1"),
         ("headline:phrase category:team", "headline -> category"),
         ("word:word id:word channel_id:team y:code", "word -> y"),
