@@ -23,6 +23,7 @@ use crate::{
 
 const MAX_NEW_TOKENS: &str = "max_new_tokens";
 const TOOLS: &str = "tools";
+const ITERATIONS: &str = "max_tool_calling_iterations";
 /// Option that changes no score, so an evaluation with it counts as the one without it, once its
 /// options are read.
 const PROBABILITY: &str = "probability";
@@ -244,6 +245,8 @@ impl JobEvaluation {
             (Aspect::Rows, Condition::exactly(Some(json!(self.row_hashes())))),
             (Aspect::Scorer, self.scorer(score)),
             (Aspect::Options, options),
+            (Aspect::Setting(TOOLS.into()), Condition::exactly(self.tool_functions())),
+            (Aspect::Setting(ITERATIONS.into()), Condition::exactly(self.tool_iterations())),
             (Aspect::Rules, self.rules.condition(score)),
             (Aspect::Setting(MAX_NEW_TOKENS.into()), Condition::exactly(limit)),
         ])
@@ -282,6 +285,16 @@ impl JobEvaluation {
     fn token_limit(&self, score: &str) -> Option<Value> {
         let tokens = self.max_new_tokens.filter(|_| !is_likelihood_score(score))?;
         Some(if self.limit_follows { json!(format!("{tokens} or more")) } else { json!(tokens) })
+    }
+
+    /// Returns [`Self::tools`] without their limit, and `null` for none, once the options are read.
+    fn tool_functions(&self) -> Option<Value> {
+        let tools = self.options.as_ref()?.get(TOOLS);
+        Some(tools.map(|it| it.get(0).unwrap_or(it).clone()).unwrap_or_default())
+    }
+
+    fn tool_iterations(&self) -> Option<Value> {
+        self.tools()?.get(1).cloned()
     }
 
     fn scorer(&self, score: &str) -> Condition {
@@ -388,7 +401,8 @@ mod tests {
             Vec::from_iter(all.into_iter().map(|it| (it.aspect, it.is_exact)))
         };
         assert_eq!(found(Some(("b/c.py", "pass", 2))), []);
-        for other in [Some(("a.py", "raise", 2)), Some(("a.py", "pass", 3)), None] {
+        assert_eq!(found(Some(("a.py", "pass", 3))), [(Aspect::Setting(ITERATIONS.into()), true)]);
+        for other in [Some(("a.py", "raise", 2)), None] {
             assert_eq!(found(other), [(Aspect::Setting("tools".into()), true)], "{other:?}");
         }
     }

@@ -196,15 +196,14 @@ impl DataSets {
     }
 
     /// Returns a file with the rows of one data set for an evaluation: those of `NAME#SPLIT`, or else
-    /// of its held-out split.
+    /// of its test split.
     pub(crate) fn held_out(&self, name: &Path, options: &FileOptions) -> Result<PathBuf, Failure> {
         let name = name.to_string_lossy();
         let (name, split) = self.own_split(&name);
-        let usual = || Wanted::HeldOut { training: "train".into() };
         let found = self.find(
             name,
             None,
-            split.map_or_else(usual, |it| Wanted::Split(it.into())),
+            split.map_or(Wanted::Test, |it| Wanted::Split(it.into())),
             options,
         )?;
         let mut reader = options.reader()?;

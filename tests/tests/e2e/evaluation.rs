@@ -88,6 +88,7 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
     }
     says(sandbox, &format!("{generate} calm"), 0, "`prompt_template` \"Sort: {{ body }}\"");
     says(sandbox, &format!("{generate} --column head=calm"), 2, "`body`");
+    says(sandbox, &format!("{generate} --column body=a --column head=b"), 2, "`head` is not in");
     says(sandbox, &format!("{generate} --chat-template-kwargs [] calm"), 2, "a JSON object");
     says(sandbox, &format!("eval sorted {flags} --answers rows.jsonl"), 2, "also reads");
 }

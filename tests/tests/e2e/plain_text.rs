@@ -152,16 +152,18 @@ fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
 
 #[test]
 #[ignore = "slow"]
-fn a_stage_says_that_it_cannot_know_the_blocks_of_the_best_trial() {
+fn a_stage_is_refused_if_it_cannot_know_the_blocks_of_the_best_trial() {
     let lab = Lab::new();
     lab.write("book.md", &document(1));
     let keys = json!({
         "dataset_name": "book.md", "eval_dataset": "book.md", "sample_by": "document",
         "packing": true, "packing_strategy": "bfd_split", "max_length": null,
+        "eval_tasks": "quiz.jsonl", "metric_for_best_model": "exact_match", "eval_max_new_tokens": 2,
         "sweep": {"parameters": {"max_length": [32, 64]}},
     });
+    lab.write("quiz.jsonl", r#"{"prompt": "Snow is", "completion": " white"}"#);
     lab.recipe("search", &keys);
-    for (stage, is_warned) in [
+    for (stage, is_refused) in [
         ("of: search", true),
         ("of: 'base:search'", true),
         ("of: search, block_tokens: 32", false),
@@ -171,7 +173,11 @@ fn a_stage_says_that_it_cannot_know_the_blocks_of_the_best_trial() {
         lab.write("p.yaml", &format!("stages: {{{stages}}}"));
         let output = lab.0.cli(&["pipeline", "p.yaml", "--dry-run"]);
         let notes = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{stage}: {notes}");
-        assert_eq!(notes.contains("those of the first trial"), is_warned, "{stage}: {notes}");
+        assert_ne!(output.status.success(), is_refused, "{stage}: {notes}");
+        assert_eq!(
+            notes.contains("and `block_tokens` in the stage"),
+            is_refused,
+            "{stage}: {notes}"
+        );
     }
 }

@@ -53,7 +53,7 @@ fn a_bad_result_gets_its_warning_in_every_view_and_succeeds() {
     lab.run("model register 1 bad", 0, WORSE);
     lab.run("model show bad", 0, &format!("version 1: {WORSE}"));
     let eval = "eval model:bad --data rows.jsonl --limit 1 --max-new-tokens 1";
-    lab.run(eval, 0, "test rows are not compared with them");
+    lab.run(eval, 0, "1 row");
 }
 
 #[test]
@@ -226,7 +226,10 @@ fn only_a_base_learns_the_chosen_answers_of_pairs() {
 
     let recipe = read(&lab, "recipe.yaml");
     lab.write("orpo.yaml", &recipe.replace("task: dpo", "task: orpo"));
-    lab.write("both.yaml", &format!("{recipe}sweep: {{parameters: {{task: [dpo, orpo]}}}}"));
+    let sweep = "sweep: {metric: exact_match, parameters: {task: [dpo, orpo]}}";
+    lab.write("quiz.jsonl", r#"{"prompt": "Snow is", "completion": " white"}"#);
+    let tasks = "eval_tasks: quiz.jsonl\neval_max_new_tokens: 2";
+    lab.write("both.yaml", &format!("{recipe}{tasks}\n{sweep}"));
     for command in [
         "submit orpo.yaml",
         "estimate recipe.yaml --task orpo",

@@ -28,7 +28,7 @@ use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::options::tools::ToolArgs;
 use crate::context::Context;
 use crate::large_model::FleetForm;
-use crate::output::{Mode, Output, sanitize};
+use crate::output::{Mode, Output};
 use crate::recipe::{BaseModel, adapter_path, start_tools};
 
 /// Complete a prompt, or all rows of a dataset (batch inference).
@@ -219,11 +219,10 @@ impl Generate {
                 "the prompt that these columns make has no place for --image",
             ));
         }
-        for name in reader.unasked_columns(&row).map_err(refused)? {
-            output.warn(&sanitize(&format!(
-                "the column `{name}` is not in the prompt, so the model does not see it; check \
-                 the name in --column"
-            )));
+        if let Some(name) = reader.unasked_columns(&row).map_err(refused)?.first() {
+            let why =
+                format!("--column: `{name}` is not in the prompt, so the model cannot see it");
+            return Err(Failure::usage(&why).hint("correct its name, or leave it out"));
         }
         reader.request_notices(&row).map_err(refused)?.iter().for_each(|it| output.notice(it));
         Ok(question)

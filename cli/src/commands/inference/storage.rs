@@ -187,14 +187,18 @@ impl BaseStorage {
     }
 
     /// Loads the base with the adapter in a folder.
-    pub(super) fn generator(&self, adapter: Option<&Path>) -> Result<Generator, Failure> {
+    pub(super) fn generator(
+        &self,
+        adapter: Option<&Path>,
+        allows_other_base: bool,
+    ) -> Result<Generator, Failure> {
         let load = || {
             let ops = decoding_backend(self.device, self.current)?;
             let model = load_for_answers(&self.model, self.current, &ops, &self.streaming)?;
             slow_answers_note(model.spec(), &self.streaming).inspect(|it| self.output.note(it));
             Ok(model)
         };
-        Ok(load_generator_by(&self.model, adapter, load)?)
+        Ok(load_generator_by(&self.model, adapter, allows_other_base, load)?)
     }
 
     /// Streams the fewest blocks that the estimate requires, and after that all. Returns whether those are

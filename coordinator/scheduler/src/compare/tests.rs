@@ -220,7 +220,7 @@ fn the_value_is_that_of_the_weights_in_the_result() {
         run
     };
     let found = compared(&[
-        with_best(1, json!({})),
+        with_best(1, json!({"load_best_model_at_end": false})),
         with_best(2, keeps()),
         stopped(3, json!({}), Weights::Best),
         stopped(4, keeps(), Weights::Latest),

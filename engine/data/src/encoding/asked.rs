@@ -103,6 +103,13 @@ impl RowReader {
         self.read_as(row, self.purpose)
     }
 
+    /// Returns a reader that takes the question of a pair only from standard columns, as releases up to 0.8.0 did.
+    #[must_use]
+    pub fn with_standard_questions(mut self) -> Self {
+        self.parser.rules = RowRules::Fourth;
+        self
+    }
+
     /// Returns a reader that asks prompts without an answer as training with rewards does.
     #[must_use]
     pub fn for_rewards(self) -> Self {

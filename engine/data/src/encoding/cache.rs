@@ -29,8 +29,17 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     // Without `..`, a new field does not compile until it is in the key.
     let RowSource { sets, settings, tokenizer, spec, reading, order, options, tools } = source;
     // The settings decide which columns are images, and rows with images are not stored.
-    let FileOptions { encoding, guesses_encoding, quoting, sample_by, images: _, image_folder: _ } =
-        options;
+    // Splits are chosen before, and decide the files.
+    let FileOptions {
+        encoding,
+        guesses_encoding,
+        quoting,
+        keeps_joined_rows,
+        sample_by,
+        joins_splits: _,
+        images: _,
+        image_folder: _,
+    } = options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, inherited, .. } = settings;
     let prompting = settings.prompting();
@@ -42,7 +51,9 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
         spec.vocab_size, spec.eos_token_ids
     );
     hasher.update(text.as_bytes());
-    hasher.update(format!(" {guesses_encoding} {quoting:?} {order:?}").as_bytes());
+    hasher.update(
+        format!(" {guesses_encoding} {quoting:?} {keeps_joined_rows} {order:?}").as_bytes(),
+    );
     let (all_rows, several_splits) = (takes_all_rows(settings), takes_several_splits(settings));
     hasher.update(format!(" {:?} {all_rows} {several_splits}", reading.rules()).as_bytes());
     if let Some(unit) = sample_by {

@@ -118,12 +118,12 @@ pub struct RowFiles {
     pub(crate) named: Option<&'static Encoding>,
     /// See [`options::FileOptions::guesses_encoding`].
     pub(crate) guesses_encoding: bool,
+    /// See [`options::FileOptions::joins_splits`].
+    pub(crate) joins_splits: bool,
     /// Whether quotation marks enclose the cells of tables. `None` detects it.
     quoting: Option<bool>,
     /// See [`options::FileOptions::keeps_joined_rows`].
     keeps_joined_rows: bool,
-    /// First clear evidence that a table quotes no cells.
-    unquoted: Option<String>,
     /// Part of a file of plain text that is a row. `None` also looks for a table and for JSON.
     sample_by: Option<SampleBy>,
     /// Present once a file was read as plain text.
@@ -201,7 +201,7 @@ impl RowFiles {
         Self { named: self.named, guesses_encoding: self.guesses_encoding, ..Self::default() }
     }
 
-    fn note(&mut self, note: String) {
+    pub(crate) fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
@@ -338,9 +338,6 @@ fn text_rows(
     let of_quoting = finding.map(|it| it.notice(path, keeps_joined_rows));
     for notice in [header, of_quoting, doubt].into_iter().flatten() {
         files.note(notice.to_string());
-    }
-    if let Some(finding) = finding.filter(|it| it.is_clear()) {
-        files.unquoted.get_or_insert_with(|| finding.evidence(path));
     }
     next
 }

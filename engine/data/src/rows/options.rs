@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleetune_spec::Recipe;
 use fleetune_spec::recipe::sample_by::SampleBy;
-use fleetune_spec::recipe::{DataSettings, RecipeKeys, RowLayout};
+use fleetune_spec::recipe::{DataSettings, FinetuningTask, RecipeKeys, RowLayout};
 
 use super::image_columns::ImageColumns;
 use super::running_text::PlainText;
@@ -18,6 +18,9 @@ pub struct FileOptions {
     pub encoding: Option<String>,
     /// Whether the encoding is guessed from the bytes, as in work that a release up to 0.8.0 began.
     pub guesses_encoding: bool,
+    /// Whether the rows that a column or a name such as `testset.csv` holds out stay in the split `train`,
+    /// as in such work and in a generation that names no split.
+    pub joins_splits: bool,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
     /// Whether a table that clearly quotes no cells is still read with quoting if it can be, as in work that
@@ -38,6 +41,7 @@ impl FileOptions {
         Self {
             encoding: keys.dataset_encoding.clone(),
             guesses_encoding: keys.guesses_encoding(),
+            joins_splits: keys.default_since(2, answers_all_rows(keys), true),
             quoting: keys.dataset_quoting,
             keeps_joined_rows: keys.keeps_joined_rows(),
             sample_by: keys.sample_by,
@@ -97,6 +101,7 @@ impl FileOptions {
         let images = Some(self.images.clone());
         Ok(RowFiles {
             guesses_encoding: self.guesses_encoding,
+            joins_splits: self.joins_splits,
             quoting: self.quoting,
             keeps_joined_rows: self.keeps_joined_rows,
             sample_by: self.sample_by,
@@ -107,18 +112,20 @@ impl FileOptions {
     }
 }
 
+/// Returns whether a recipe generates answers, and names no split of its data.
+fn answers_all_rows(keys: &RecipeKeys) -> bool {
+    let mut names = keys.dataset_name.iter().flat_map(|names| names.to_vec());
+    keys.task == Some(FinetuningTask::Generate)
+        && keys.dataset_split.is_none()
+        && !names.any(|name| name.contains('#'))
+}
+
 /// Replaces a leading `~` of a path by the home folder.
 fn with_home(path: &str) -> String {
     match Path::new(path).strip_prefix("~").ok().zip(std::env::home_dir()) {
         Some((rest, home)) => home.join(rest).to_string_lossy().into_owned(),
         None => path.to_owned(),
     }
-}
-
-/// Returns the evidence, with its file and line, if a file of `reader` clearly quotes no cells.
-#[must_use]
-pub fn unquoted_evidence(reader: &RowFiles) -> Option<&str> {
-    reader.unquoted.as_deref()
 }
 
 /// Returns how `reader` has read plain text, if it has met any.

@@ -53,6 +53,8 @@ pub enum Wanted {
     Split(String),
     /// The split that is meant for evaluation, beside this training split.
     HeldOut { training: String },
+    /// The test split, or else another held-out one. A validation split may have chosen the weights.
+    Test,
 }
 
 impl Wanted {
@@ -119,7 +121,10 @@ pub fn select_with<F: DataFolder>(
     folder: &mut F,
     request: &Request<'_>,
 ) -> Result<Selection, F::Error> {
-    let (Wanted::Split(split) | Wanted::HeldOut { training: split }) = request.wanted;
+    let split = match request.wanted {
+        Wanted::Split(split) | Wanted::HeldOut { training: split } => split.as_str(),
+        Wanted::Test => "train",
+    };
     match Content::of(reader, folder, split)? {
         Content::Images(listing) => {
             let tables = &mut ClassFolders::new(folder, *listing, request.slices);
@@ -180,6 +185,11 @@ fn select_tables<F: DataFolder>(
             let held_out = splits.held_out(&training);
             selection.lacks_held_out = held_out.is_none() && !folder.is_one_split();
             held_out.or_else(|| splits.only()).unwrap_or(training)
+        }
+        Wanted::Test => {
+            let test = splits.test();
+            selection.lacks_held_out = test.is_none() && !folder.is_one_split();
+            test.or_else(|| splits.only()).unwrap_or_else(|| "train".into())
         }
     };
     let spec = SplitSpec::parse(&selection.split).map_err(refuse)?;

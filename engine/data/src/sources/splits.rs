@@ -166,8 +166,18 @@ impl Splits {
     /// Returns the split for evaluation: `test_sft` beside `train_sft`, or else `validation`, `test`
     /// or another of their names.
     pub(super) fn held_out(&self, training: &str) -> Option<String> {
-        let usual = ["validation", "test"].into_iter();
-        let words = usual.chain(KEYWORDS[1..].iter().flat_map(|words| words[1..].iter().copied()));
+        self.first_held_out(["validation", "test"], training)
+    }
+
+    /// Returns the same beside `train`, but prefers `test`.
+    pub(super) fn test(&self) -> Option<String> {
+        self.first_held_out(["test", "validation"], "train")
+    }
+
+    fn first_held_out(&self, usual: [&'static str; 2], training: &str) -> Option<String> {
+        let words = usual
+            .into_iter()
+            .chain(KEYWORDS[1..].iter().flat_map(|words| words[1..].iter().copied()));
         let twins = words.clone().map(|word| training.replacen("train", word, 1));
         let exists = |name: &String| match &self.origin {
             Origin::Words(_) if !KEYWORDS.concat().contains(&name.as_str()) => {

@@ -1,7 +1,7 @@
 //! Tables without quoting, below comments, beside notes, and with empty texts.
 
 use fleetune_data::Next;
-use fleetune_data::rows::options::{FileOptions, unquoted_evidence};
+use fleetune_data::rows::options::FileOptions;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -12,7 +12,6 @@ use crate::forms::{encoded, seeded, sheets};
 struct Read {
     rows: Vec<Value>,
     notes: String,
-    is_clearly_unquoted: bool,
 }
 
 fn read(name: &str, bytes: impl AsRef<[u8]>, quoting: Option<bool>) -> Result<Read, String> {
@@ -30,8 +29,7 @@ fn read_with(name: &str, bytes: impl AsRef<[u8]>, options: &FileOptions) -> Resu
         Ok(Next::Row)
     });
     end.map_err(|error| error.to_string())?;
-    let is_clearly_unquoted = unquoted_evidence(&reader).is_some();
-    Ok(Read { rows, notes: reader.into_notes().join("\n"), is_clearly_unquoted })
+    Ok(Read { rows, notes: reader.into_notes().join("\n") })
 }
 
 #[test]
@@ -40,7 +38,7 @@ fn a_file_that_only_reads_without_quoting_is_read_so() {
     let found = read("a.tsv", text, None).unwrap();
     let firsts = Vec::from_iter(found.rows.iter().map(|row| &row["first"]));
     assert_eq!(firsts, ["\"Yes\"", "\" It is over , he said", "d"]);
-    assert!(found.is_clearly_unquoted && found.notes.contains("line 3: a quotation"), "{found:?}");
+    assert!(found.notes.contains("line 3: a quotation"), "{found:?}");
     let error = read("a.tsv", text, Some(true)).unwrap_err();
     assert!(error.contains("line 3") && error.contains("`dataset_quoting: false`"), "{error}");
     // These files do quote their cells, and are cut off.
@@ -64,7 +62,7 @@ fn a_cell_over_complete_rows_stays_only_in_stored_work() {
     }
     let doubtful = "a,b\nc,\"Dear Ann\nyes, please\"\n";
     let found = read("a.csv", doubtful, None).unwrap();
-    assert!(found.notes.contains("line 2") && !found.is_clearly_unquoted, "{found:?}");
+    assert!(found.notes.contains("line 2") && found.rows.len() == 1, "{found:?}");
     assert_eq!(read("a.csv", format!("{doubtful}d,\"e, f\"\n"), None).unwrap().notes, "");
 }
 

@@ -14,9 +14,9 @@ use fleetune_estimate::tower::tower_inference_bytes;
 use fleetune_model::decode::Request;
 use fleetune_model::decode::driver::Allocation;
 use fleetune_model::generate::{
-    AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
+    AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend,
 };
-use fleetune_model::{Model, adapter};
+use fleetune_model::{Model, adapter, head_warning};
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{
@@ -64,7 +64,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Reads the order's rows for each of `adapters`, and no weights. `None` is the base, which gets
+    /// Reads the order's rows for each of `adapters`, and checks their base. `None` is the base, which gets
     /// the layout, the system prompt, the variables and the settings for images of the first adapter.
     ///
     /// # Errors
@@ -77,6 +77,10 @@ impl Candidate {
         let base = ModelFormat::resolve(&order.model, None, None)?;
         let mut all = Self::read_on(base, order, options, adapters)?;
         all.iter().try_for_each(|it| it.check_columns(options))?;
+        // No adapter is measured before the last one is known to fit.
+        for folder in adapters.iter().flatten() {
+            adapter::load_for(&order.model, folder, options.allows_other_base())?;
+        }
         let of_tokens = loss_warning(all.iter().map(|it| text_token_ids(it.format.tokenizer())));
         if let Some(first) = all.first_mut() {
             let mut warnings = check_measured_images(&first.tasks)?;
@@ -391,7 +395,7 @@ impl<'a> Evaluator<'a> {
     fn prepare(&mut self, Candidate { adapter, format, mut tasks }: Candidate) -> Result<Prepared> {
         let (order, model) = (self.order, &self.model);
         let adapter = adapter.as_deref().map(adapter::load).transpose()?;
-        let warning = weights_warning(&order.model, model.spec(), adapter.as_ref())?;
+        let warning = head_warning(&order.model, model.spec())?;
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let codec = TextCodec::of(format, &spec)?;

@@ -85,6 +85,9 @@ pub struct EvalOptions {
     /// Places of the rows that a training has learned whose base is measured. They are left out too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) rows_of_training: BTreeSet<usize>,
+    /// Whether an adapter may have been trained on another base.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_other_base: bool,
     /// Tools in place of the recipe's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tools: Option<ToolSettings>,
@@ -115,6 +118,7 @@ pub fn file_options(options: &EvalOptions) -> FileOptions {
         encoding: options.encoding.clone(),
         guesses_encoding: options.defaults().guesses_encoding,
         quoting: options.quoting,
+        keeps_joined_rows: options.defaults().keeps_joined_rows,
         sample_by,
         image_folder,
         ..own
@@ -234,6 +238,12 @@ impl EvalOptions {
                 scorer.role.key()
             ))),
         }
+    }
+
+    /// Returns whether an adapter of another base is measured. That changes no score, so it is none of
+    /// the [`EvalDefaults`].
+    pub(crate) fn allows_other_base(&self) -> bool {
+        self.allow_other_base || self.edition.allows_other_base()
     }
 
     /// Returns the values for what the options do not say.

@@ -187,6 +187,8 @@ impl TaskSet {
         options: &EvalOptions,
         trained: BTreeSet<usize>,
     ) -> Result<Self> {
+        let finds_questions = options.defaults().finds_questions_of_pairs;
+        let rows = if finds_questions { rows } else { rows.with_standard_questions() };
         // They are training rows, so the class names of the measured file do not apply to them.
         let (fewshot, has_corrected_examples) =
             read_examples(&options.fewshot_rows, &rows, prompting)?;

@@ -114,7 +114,7 @@ fn a_checkpoint_of_a_release_resumes_with_its_order_of_tool_results() {
 }
 
 #[test]
-fn split_seed_holds_out_the_same_rows_for_every_seed() {
+fn only_split_seed_changes_the_held_out_rows() {
     let folder = tempfile::tempdir().unwrap();
     let rows = write(folder.path().join("rows.jsonl"), 0..20, &["a"]);
     let held_out = |seed: u64, split_seed: Option<u64>| {
@@ -124,8 +124,8 @@ fn split_seed_holds_out_the_same_rows_for_every_seed() {
         run.bytes(fleetune_shared::result_files::VALIDATION_ROWS_FILE)
     };
     let first = held_out(1, None);
-    assert_eq!(held_out(2, Some(1)), first);
-    assert_ne!(held_out(2, None), first);
+    assert_eq!(held_out(2, None), first);
+    assert_ne!(held_out(2, Some(2)), first);
 }
 
 #[test]

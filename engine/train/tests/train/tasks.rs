@@ -426,6 +426,8 @@ fn a_result_of_rewards_is_asked_as_its_rollouts_were() {
     let keys = json!({
         "task": "grpo", "dataset_format": "auto", "rewards": ["exact_match"], "max_steps": 1,
         "num_generations": 2, "per_device_train_batch_size": 2, "max_completion_length": 2,
+        // Later editions keep `context` from a question only by a `prompt_template`.
+        "defaults_edition": 1,
     });
     let run = Scenario::new(&fixture("models/tiny-llama"), &rows, keys);
     run.steps();

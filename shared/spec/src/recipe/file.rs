@@ -59,6 +59,8 @@ pub struct RecipeKeys {
     ///
     /// Without `model_name_or_path`, the adapter's own base model is used.
     pub init_adapter: Option<String>,
+    /// Use `init_adapter` even if it was trained on another base. Default false.
+    pub allow_other_base: Option<bool>,
     /// Edition of the defaults for all keys that the recipe leaves out: 1 up to Fleetune 0.8.0, and 2
     /// from 0.9.0. Fleetune sets this key in work that an earlier version began, so leave it out.
     /// Default: the newest.
@@ -69,7 +71,7 @@ pub struct RecipeKeys {
     /// Relative to the recipe. `NAME#SPLIT` gives one of them a split of its own.
     pub dataset_name: Option<OneOrMany>,
     /// Split to train on, with slices and sums as in `datasets`: `train[:10%]`, `train+test`.
-    /// Default `train`.
+    /// Default `train`. `all` also takes the rows that a column marks as test rows, or with `train: false`.
     pub dataset_split: Option<String>,
     /// Configuration of a dataset, if its card has several.
     pub dataset_config: Option<String>,
@@ -343,6 +345,9 @@ pub struct RecipeKeys {
     /// rounding changes the gradients. It serves adapters in SFT and the offline preference methods, also
     /// on the CPU. Evaluation stays in floats. Where it has no effect, the run says so.
     pub int8_matmul: Option<bool>,
+    /// Keep bfloat16 or `int8_matmul` even if the check before the first step finds that it spoils the
+    /// gradient. Default false: a run in bfloat16 is then refused, and one in INT8 goes on in floats.
+    pub allow_imprecise_gradient: Option<bool>,
     /// Noise on embeddings during training, arXiv 2310.05914.
     pub neftune_noise_alpha: Option<f64>,
     /// Fraction of each label that is spread over the vocabulary. Default 0.
@@ -664,7 +669,8 @@ pub struct RecipeKeys {
     /// [scorers](evaluation.md#scorers).
     pub scorers: Option<Vec<Value>>,
     /// Maximum number of tokens in a completion for `eval_tasks`, `predict_with_generate` or
-    /// `scorers`. Default 64, or 256 with tools. A task with rewards has `max_completion_length` as its
+    /// `scorers`. Default 64, or 256 with tools, and
+    /// [more for a row that expects more](evaluation.md#the-token-limit). A task with rewards has `max_completion_length` as its
     /// default if it has `scorers` or tools.
     pub eval_max_new_tokens: Option<u64>,
     /// [Sample these completions](evaluation.md#sampled-completions) during training, and report
@@ -722,7 +728,7 @@ pub struct RecipeKeys {
     /// and `weight_decay`. Other strategies than `grid` ignore this key, with a note.
     pub sweep_grow: Option<bool>,
     /// Train each configuration of the sweep with every `seed` that its `parameters` list, and rank
-    /// these groups by their mean. Default false.
+    /// these groups by their mean. Default true if they list several seeds.
     ///
     /// Only a group in which every seed has a value can be the best, so a lost or diverged trial
     /// never improves a mean. Equal means go by the mean validation loss, where trials do, and then

@@ -230,10 +230,9 @@ impl RecipeKeys {
     /// Returns the seeds over whose mean the sweep ranks; none if it ranks single trials.
     #[must_use]
     pub fn averaged_seeds(&self) -> &[serde_json::Value] {
-        match self.swept("seed").and_then(SweepValues::choices) {
-            Some(seeds) if self.sweep_mean_over_seeds == Some(true) => seeds,
-            _ => &[],
-        }
+        let seeds = self.swept("seed").and_then(SweepValues::choices).unwrap_or_default();
+        let by_default = self.default_since(2, seeds.len() > 1, false);
+        if self.sweep_mean_over_seeds.unwrap_or(by_default) { seeds } else { &[] }
     }
 
     /// Returns whether the trials of the sweep get their own values of a key.

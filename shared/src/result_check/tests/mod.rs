@@ -32,7 +32,7 @@ fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) 
     let (of_labels, answers): (Vec<_>, Vec<_>) =
         answers.iter().cloned().partition(|it| it["trained"] == true && it["question"].is_null());
     let mut result = ResultScores::of(&totals, false, None);
-    if keys.contains("load_best_model_at_end") {
+    if keys.contains("load_best_model_at_end: true") {
         result.step = 1;
     }
     let lines = |all: &[Value]| -> String {
@@ -87,7 +87,7 @@ fn a_result_is_compared_with_its_start() {
 fn only_a_clearly_better_step_is_missed() {
     for (last, parts) in [(1.05, &[][..]), (1.2, &["step 1", "`load_best_model_at_end: true`"])] {
         let steps = [1.0, last].map(|loss| (1.0, json!({"eval_loss": loss})));
-        assert_warns(&check("", &steps, &[], &[]), parts);
+        assert_warns(&check("load_best_model_at_end: false", &steps, &[], &[]), parts);
     }
 }
 

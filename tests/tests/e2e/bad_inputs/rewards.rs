@@ -167,8 +167,8 @@ fn a_missing_column_is_refused_before_anything_starts() {
     fs::write(held_out.path().join("recipes/eval.jsonl"), r#"{"question": "Why?"}"#).expect("rows");
     assert!(says(&held_out, CHECK, false).contains("(validation row 1)"));
 
-    let sweep = "rewards: [{numeric: answer}]\n\
-                 sweep: {parameters: {rewards: [[{numeric: answer}], [{numeric: solution}]]}}";
+    let sweep = "rewards: [json]\nsweep: {metric: rewards/json/mean, parameters: \
+                 {rewards: [[json, {numeric: answer}], [json, {numeric: solution}]]}}";
     let said = says(&folder(sweep, ROWS), "sweep recipes/r.yaml --dry-run", false);
     assert!(said.contains("no column `solution`"), "{said}");
 }

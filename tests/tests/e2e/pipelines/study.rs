@@ -90,7 +90,7 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     let (zero, two) = ("base, 0-shot", "base, 2-shot");
     let names = each("baselines", "name");
     assert_eq!(names.as_array().unwrap()[..4], [zero, two, zero, two], "{study:#}");
-    assert_eq!(study["baselines"][4]["scores"]["exact_match@test.csv"], 0.75, "{study:#}");
+    assert_eq!(study["baselines"][4]["scores"]["exact_match@test.csv"], 2.0 / 3.0, "{study:#}");
 
     assert_has(&text(sandbox, "compare --sweep study-grid --markdown", 0), "| base, 2-shot |");
     assert_has(&text(sandbox, "compare --sweep study-grid --latex", 0), "\\pm");
@@ -98,7 +98,7 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     assert_has(&read(sandbox, "figure.svg"), "2-shot");
     let wording = "--label exact_match=Accuracy --digits 2";
     let latex = text(sandbox, &format!("compare study-grid --latex {wording}"), 0);
-    assert!(latex.contains(" & Accuracy ") && latex.contains("$0.75$"), "{latex}");
+    assert!(latex.contains(" & Accuracy ") && latex.contains("$0.67$"), "{latex}");
     assert_has(&text(sandbox, &format!("compare study-grid {wording}"), 2), "add `--latex`");
     let plot = "sweep plot study-grid --against model_name_or_path --out figure.svg";
     assert_has(&text(sandbox, &format!("{plot} {wording} --label x=y"), 0), "nothing named `x`");
@@ -118,7 +118,7 @@ fn a_baseline_that_a_stop_text_spoils_is_marked_in_every_table() {
     text(sandbox, "sweep recipe.yaml --name grid --wait", 0);
     let (flags, mark) = ("--data test.csv --stop we --fleet --wait", "the stop text spoils ");
     let said = text(sandbox, &format!("eval 1 {flags}"), 0);
-    assert_has(&said, "the expected one contains the stop text: 3 of 4");
+    assert_has(&said, "the expected one contains the stop text: 2 of 3");
     assert_has(&said, &format!("base ({mark}"));
     assert_has(&text(sandbox, "answers 2", 0), &format!("base: {mark}"));
 

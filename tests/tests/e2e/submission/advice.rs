@@ -70,11 +70,9 @@ fn results_of_other_jobs_are_named_and_checked() {
     }
     let merged = "submit run.json --set model_name_or_path=job:3";
     says_once(&lab, &format!("{merged} --dry-run"), "leaves out the base's weight files");
-    // The second check is remembered.
-    for _ in 0..2 {
-        let warning = "warning: the adapter was trained on another base";
-        says_once(&lab, &format!("{merged} --set init_adapter=job:2"), warning);
-    }
+    let twice = format!("{merged} --set init_adapter=job:2");
+    refuses(&lab, &twice, "the adapter was trained on another base");
+    lab.run(&format!("{twice} --set allow_other_base=true")).unwrap();
     for command in
         [merged, "job clone 1 --dry-run", "job clone 1 --set dataset_name=more.jsonl --dry-run"]
     {
@@ -118,7 +116,7 @@ fn local_commands_know_how_an_adapter_was_quantised() {
     assert!(trained == merged("b", "dequantized-4bit --bnb-4bit-use-double-quant"));
     assert!(trained != merged("c", "dequantized-4bit"));
     let eval = "eval q --base base --data rows.jsonl --max-new-tokens 2";
-    says_once(&lab, eval, "q: its training quantised the base");
+    says_once(&lab, eval, "quantised to nf4-dq as in the training of q");
 }
 
 #[test]
@@ -135,7 +133,8 @@ fn stages_know_what_earlier_ones_make() {
     }
     let twice = stage("model_name_or_path=job:b init_adapter=job:a");
     pipeline(&lab, &json!({"a": stage(""), "b": {"merge": "a"}, "c": twice}));
-    says_once(&lab, "pipeline run p.json --dry-run", "is trained on another base");
+    refuses(&lab, "pipeline run p.json --dry-run", "is trained on another base");
+    lab.run("pipeline run p.json --set c:allow_other_base=true --dry-run").unwrap();
     refuses(&lab, "pipeline p.json --set c:init_adapter=job:a@latest", "only its result");
     refuses(&lab, "submit p.json", "`fleetune pipeline FILE`");
 }

@@ -44,7 +44,6 @@ fn a_partly_labelled_table_is_sized_by_its_labelled_rows() {
     std::fs::write(lab.path("some.csv"), format!("text,label\n{rows}")).unwrap();
     let recipe = &lab.run("init base some.csv --vram 8GiB --out -").unwrap()["recipe"];
     assert_eq!(recipe["test_split_size"].as_f64(), Some(4.0));
-    assert_eq!(recipe["split_seed"], 42);
     assert_eq!(recipe["completion_template"], "{{ label | trim }}");
 }
 
@@ -72,7 +71,6 @@ fn a_table_that_quotes_no_cells_gets_the_key_for_that() {
     let rows: String = (0..22).map(|n| format!("{}\t{}\n", text(n), ["a", "b"][n % 2])).collect();
     std::fs::write(lab.path("glue.tsv"), format!("sentence\tlabel\n{rows}")).unwrap();
     let written = lab.run("init base glue.tsv --vram 8GiB --out -").unwrap();
-    assert_eq!(written["recipe"]["dataset_quoting"], false);
     assert!(written["text"].as_str().unwrap().contains("not trained on, of 22"), "{written}");
 }
 

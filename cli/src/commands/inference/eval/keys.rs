@@ -115,6 +115,9 @@ pub(crate) struct EvalKeys {
     /// Rewards and scorers are not called for the base either.
     #[arg(long)]
     pub(crate) no_base: bool,
+    /// Measure an adapter even if it was trained on another base
+    #[arg(long)]
+    allow_other_base: bool,
 }
 
 /// Reads the escapes that a shell leaves in `--stop '\n'`.
@@ -182,6 +185,13 @@ impl EvalKeys {
         self.stop.iter().any(String::is_empty)
     }
 
+    /// Sets the limits of an answer that the options leave open.
+    pub(crate) fn limit_unless_set(&mut self, new_tokens: Option<u64>, iterations: Option<u64>) {
+        self.max_new_tokens = self.max_new_tokens.or(new_tokens.map(|it| it as usize));
+        let own = &mut self.tool_args.max_tool_calling_iterations;
+        *own = own.or(iterations.filter(|_| !self.no_tools));
+    }
+
     /// Returns what the options say about tools.
     pub(crate) fn tool_keys(&self) -> ToolKeys {
         let keys = self.tool_args.keys();
@@ -209,6 +219,7 @@ impl EvalKeys {
         set_image_folder(options, self.image_folder.as_deref());
         set_likeliest_class(options, self.likeliest_class);
         set_probability(options, self.probability);
+        options.allow_other_base = self.allow_other_base;
         options.keep_trained_rows = self.keep_trained_rows;
         set_stop(options, self.stop.clone());
     }

@@ -2,7 +2,6 @@
 
 use super::draft::Draft;
 use super::table::Column;
-use crate::Failure;
 use crate::output::thousands;
 use crate::recipe::HeldOutSplit;
 
@@ -36,15 +35,6 @@ pub(super) fn withdraw(draft: &mut Draft) {
         draft.remove(key);
     }
     draft.put("test_split_size", 1, "");
-}
-
-/// Fixes the rows that `test_split_size` draws, so that runs with other seeds are comparable.
-pub(super) fn split_once(draft: &mut Draft) -> Result<(), Failure> {
-    if draft.written()?.test_split_size.is_some() {
-        let seed = draft.recipe()?.seed;
-        draft.put("split_seed", seed, "the same rows for every `seed`");
-    }
-    Ok(())
 }
 
 /// Holds out a tenth of two or more `rows`, or more to cover all classes and to check the result, but no more than

@@ -234,7 +234,6 @@ impl Init {
             fitted = fit(&mut draft, &rows)?;
         }
         fitted.wait.iter().chain(&fitted.int8).for_each(|note| output.note(note));
-        held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
             sweep::describe(&mut draft, rate, self.grow);

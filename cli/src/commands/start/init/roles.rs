@@ -1,5 +1,6 @@
 //! Roles of the columns beside a known answer, and the keys that give them these roles.
 
+use fleetune_data::format::checks::passages::is_passage;
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::DataFormat;
 use serde_json::{Value, json};
@@ -151,8 +152,8 @@ impl<'a> Task<'a> {
 
     /// Returns whether a column has the usual name of a text that a model reads.
     fn is_input(&self, column: &Column) -> bool {
-        if self.is_instruction() {
-            return column.is_called("input context passage");
+        if let Some(question) = self.question.filter(|_| self.is_instruction()) {
+            return column.is_called("input") || is_passage(&column.name, &question.name);
         }
         let key = column.key();
         let stem = key.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_');
@@ -274,6 +275,15 @@ impl<'a> Task<'a> {
     /// Returns `dataset_columns` for a prompt that is a question with at most one input.
     fn standard_names(&self, asked: &[&Column], format: Option<DataFormat>) -> Option<Value> {
         let question = self.question.filter(|it| !options::has_stem(it))?;
+        // Only a template leaves a passage out.
+        let mut passages = self
+            .table
+            .columns
+            .iter()
+            .filter(|it| it.cells > 0 && is_passage(&it.name, &question.name));
+        if passages.any(|it| !it.is_among(asked) && it.name != self.answer.columns[0].name) {
+            return None;
+        }
         let mut renamed =
             json!({"instruction": question.name, "output": self.answer.columns[0].name});
         let inputs = Vec::from_iter(asked.iter().filter(|it| it.name != question.name));

@@ -3,7 +3,7 @@
 use fleetune_data::RowPreview;
 use fleetune_data::documented_limits::PASSAGE_BYTES;
 use fleetune_data::rows::options::FileOptions;
-use fleetune_data::rows::running_text::PlainText;
+use fleetune_data::rows::running_text::{BLOCK_TOKENS, PlainText};
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::RecipeKeys;
 
@@ -15,7 +15,7 @@ use crate::Failure;
 use crate::recipe::RecipeOnDisk;
 
 /// Tokens of a block of a book. Little text gets shorter ones, so that it still has this many.
-pub(super) const BLOCK_TOKENS_MAX: u64 = 512;
+pub(super) const BLOCK_TOKENS_MAX: u64 = BLOCK_TOKENS;
 const BLOCK_TOKENS_MIN: u64 = 128;
 const BLOCKS_MIN: u64 = 200;
 /// Most blocks that are held out.

@@ -80,7 +80,6 @@ pub(super) fn describe(
         let interval = rows.validation.interval(&recipe, device, answer_factor, steps);
         let evaluations = quantity(steps.div_ceil(interval), "evaluation");
         draft.put("eval_steps", interval, &format!("about {evaluations}"));
-        draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");
     }
     Ok(steps)
 }

@@ -16,7 +16,7 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 /// Most rows of either side that are compared.
 const ROWS_MAX: u64 = 100_000;
 
-/// Warns of test rows whose prompt or image is trained on. A test file that cannot be read gets only
+/// Tells of test rows whose prompt or image is trained on. A test file that cannot be read gets only
 /// a note, since the recipe does not use it.
 pub(super) fn leak_notice(disk: &RecipeOnDisk) -> Result<Option<Notice>, Failure> {
     let recipe = disk.recipe()?;
@@ -43,7 +43,7 @@ pub(super) fn leak_notice(disk: &RecipeOnDisk) -> Result<Option<Notice>, Failure
     let trained = Prompts::read(&order.data.sets.concat(), &options, &reader, most)?;
     let is_partial = tested.is_partial || trained.is_partial;
     let overlap = Overlap { is_partial, ..Overlap::of(&tested.ids, trained.ids.all()) };
-    Ok(overlap.text(&kind, "their scores").map(Notice::warning))
+    Ok(overlap.notice(&kind, overlap.leaves_new_rows()))
 }
 
 /// Prompts of the first rows of some files.

@@ -43,7 +43,7 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// If the name is taken, the new pipeline becomes `NAME-2`, and NAME then means it, while
 /// `NAME:first` means the first. A later stage is checked against the
 /// configuration and format that its earlier stages will write. It gets a warning if it fits no
-/// GPU, because an agent may still join, or if it continues a stage's adapter on another base.
+/// GPU, because an agent may still join.
 ///
 /// A stage that follows a sweep is checked against up to 16 different trials; if it fits none it is
 /// refused, and if it fits only some it gets a warning and fails should another trial win.

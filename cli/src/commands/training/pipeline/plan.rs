@@ -1,6 +1,7 @@
 //! Conversion of a pipeline file to its specification. Each stage is checked against the outlines of
 //! the results that it uses.
 
+mod common_limits;
 mod evaluation;
 
 use std::collections::HashSet;
@@ -17,6 +18,7 @@ use fleetune_shared::{
 };
 use fleetune_train::preflight::Checked;
 
+use self::common_limits::common_limits;
 use super::base::Base;
 use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
 use super::references::{references, stage_of_judge, swept_job_names};
@@ -59,6 +61,13 @@ pub(super) async fn plan(
         Box::pin(pin_judges(context, judges)).await.map_err(|it| of_stage(name, it))?;
         read.push((name.clone(), (stage, recipe)));
     }
+    let stages = read.iter().map(|(name, (stage, recipe))| {
+        (name.as_str(), stage, recipe.as_ref().map(|disk| &disk.file))
+    });
+    let limits = common_limits(&Vec::from_iter(stages));
+    for ((_, (stage, _)), limits) in read.iter_mut().zip(limits) {
+        stage.options.limit_unless_set(limits.new_tokens, limits.tool_iterations);
+    }
     let recipes = Vec::from_iter(read.iter().filter_map(|(_, (_, recipe))| recipe.as_ref()));
     args.send.require_fleet(context, &recipes).await?;
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
@@ -74,11 +83,12 @@ pub(super) async fn plan(
         return Err(of_stage(name, refused(why)));
     }
     for (name, (_, recipe)) in &read {
-        let swept = recipe.iter().flat_map(|recipe| swept_job_names(&recipe.file));
-        for job in swept.filter(|job| read.iter().any(|(stage, _)| stage == job)) {
-            context.output.warn(&format!(
-                "stage `{name}`: in the values of a sweep, `job:{job}` means your job of that name, \
-                 and not the stage `{job}`; to use the stage's result, set the key without a list"
+        let mut swept = recipe.iter().flat_map(|recipe| swept_job_names(&recipe.file));
+        if let Some(job) = swept.find(|job| read.iter().any(|(stage, _)| stage == job)) {
+            let why =
+                format!("in the values of a sweep, `job:{job}` cannot mean the stage `{job}`");
+            return Err(of_stage(name, refused(why)).hint(
+                "for the stage's result, set the key without a list; for a job, write its number",
             ));
         }
     }

@@ -38,6 +38,12 @@ impl Edition {
         self.default_since(2, false, true)
     }
 
+    /// Returns whether an adapter may run on another base than its own without being asked to.
+    #[must_use]
+    pub fn allows_other_base(self) -> bool {
+        self.default_since(2, false, true)
+    }
+
     /// Returns the value of a recipe's `defaults_edition`. The newest edition is not written out.
     #[must_use]
     pub fn key_value(self) -> Option<u64> {

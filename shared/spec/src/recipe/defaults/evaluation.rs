@@ -11,10 +11,14 @@ use crate::recipe::Quantization;
 pub struct EvalDefaults {
     /// Whether the encoding of the rows is guessed from their bytes.
     pub guesses_encoding: bool,
+    /// Whether a table that clearly quotes no cells is still read with quoting, which joins rows.
+    pub keeps_joined_rows: bool,
     /// Storage on a GPU of a base whose files are not quantised.
     pub dense_storage: Quantization,
     /// Storage on a GPU of a base whose files are quantised.
     pub quantized_storage: Quantization,
+    /// Whether a column such as `input` is the question of a pair that has no other prompt.
+    pub finds_questions_of_pairs: bool,
     /// Whether rows that the weights were trained on are left out of scores and of validation.
     pub leaves_out_trained_rows: bool,
     /// Whether BLEU takes the tokenizer that suits the script of the references.
@@ -29,8 +33,10 @@ impl EvalDefaults {
     pub fn of(edition: Edition) -> Self {
         Self {
             guesses_encoding: edition.guesses_encoding(),
+            keeps_joined_rows: edition.keeps_joined_rows(),
             dense_storage: Quantization::Bfloat16,
             quantized_storage: Quantization::AsStored { bfloat16: true },
+            finds_questions_of_pairs: edition.default_since(2, true, false),
             leaves_out_trained_rows: edition.default_since(2, true, false),
             suits_bleu_tokenizer: edition.default_since(2, true, false),
             refuses_stray_text: edition.default_since(2, true, false),

@@ -50,6 +50,18 @@ impl RecipeKeys {
         self.load_best_model_at_end.unwrap_or(self.default_since(2, evaluates, false))
     }
 
+    /// Returns whether `init_adapter` may have been trained on another base.
+    #[must_use]
+    pub fn allows_other_base(&self) -> bool {
+        self.allow_other_base.unwrap_or(self.edition().allows_other_base())
+    }
+
+    /// Returns whether a run keeps bf16 or INT8 although its check finds the gradient spoiled.
+    #[must_use]
+    pub fn allows_imprecise_gradient(&self) -> bool {
+        self.allow_imprecise_gradient.unwrap_or(self.default_since(2, false, true))
+    }
+
     /// Returns whether one recipe guesses the encoding and the other writes Windows-1252 under `key`.
     /// Each file that the guess accepts has the same text under that name.
     pub(super) fn spells_guess(&self, other: &Self, key: &Key) -> bool {

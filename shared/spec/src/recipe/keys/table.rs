@@ -59,6 +59,9 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         model_name_or_path: Training Loop Generation Rows Path Base,
             slots = &[Model], aliases = &["base_model"];
         init_adapter: Training Loop Generation Rows Path Kept, slots = &[Adapter];
+        // It changes no weight, so runs resume and stages are reused with either value.
+        allow_other_base: Training Loop Generation Speed
+            => it.keys().allow_other_base.filter(|is_set| *is_set);
         // Its effect shows in the values of the other keys.
         defaults_edition: Defaults Loop Generation Rows
             => it.keys().defaults_edition.and(None::<u64>);
@@ -89,9 +92,9 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         message_property_mappings: Training Generation Rows Loss Text
             => filled(&it.data.names.message_keys);
         message_roles: Training Generation Rows Loss Text Names => filled(&it.data.names.roles);
-        system_prompt: Training Generation Rows Text;
+        system_prompt: Training Generation Rows Loss Text;
         prompt_style: Training Generation Rows Loss;
-        prompt_template: Training Generation Rows Text;
+        prompt_template: Training Generation Rows Loss Text;
         completion_template: Training Rows Loss Text;
         id2label: Training Generation Rows Loss Text Names => it.data.id2label;
         max_samples: Training Generation Rows Split;
@@ -99,7 +102,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             aliases = &["cutoff_len", "max_seq_length", "sequence_len"] => it.data.max_length;
         over_length: Training Generation Rows Loss => it.data.over_length;
         truncation_mode: Training Generation Rows Loss => it.truncation();
-        shorten_prompts_to: Training Generation Rows;
+        shorten_prompts_to: Training Generation Rows Loss;
         packing: Training Rows, aliases = &["sample_packing"] => it.data.packing.0.is_some();
         packing_strategy: Training Rows => it.data.packing.0;
         chat_template: Training Generation Rows Loss Text, rivals = &["chat_template_path"];
@@ -188,6 +191,8 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             => it.keys().layer_offloading.filter(|is_set| *is_set);
         int8_matmul: Training
             => it.keys().int8_matmul.filter(|is_set| *is_set && obstacle_of_keys(it.0).is_none());
+        allow_imprecise_gradient: Training Unchecked
+            => it.keys().allow_imprecise_gradient.filter(|is_set| *is_set);
         neftune_noise_alpha: Training Unchecked Live => it.neftune_noise_alpha.unwrap_or(0.0);
         router_aux_loss_coef: Training => it.router_aux_loss_coef;
         seed: Training Loop Generation Rows Split => it.seed;
@@ -207,7 +212,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"]
             => it.keys().predict_with_generate.filter(|is_set| *is_set);
         eval_max_new_tokens: Evaluation Rows TaskScores
-            => it.evaluation.tasks.as_ref()?.max_new_tokens;
+            => it.answer_limit()?;
         per_device_eval_batch_size: Evaluation Speed, aliases = &["eval_batch_size"]
             => it.evaluated()?.micro_batch;
         load_best_model_at_end: Evaluation => it.evaluation.best.load_at_end;
@@ -232,7 +237,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         scorers: Evaluation Rows TaskScores Ranks Text Words, slots = &[RewardModel];
     }
     [Sft Dpo Kto Orpo Cpo Simpo Grpo Rloo] {
-        tools: Training Generation Rows Sampling TaskScores Text, slots = &[RewardModel]
+        tools: Training Generation Rows Loss Sampling TaskScores Text, slots = &[RewardModel]
             => filled(&it.keys().tools);
         environment_factory: Training Generation Rows RewardSum TaskScores Text,
             slots = &[RewardModel];

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::rows::options::{FileOptions, plain_text_of, unquoted_evidence};
+use fleetune_data::rows::options::{FileOptions, plain_text_of};
 use fleetune_data::rows::running_text::PlainText;
 use fleetune_data::sources::image_search::image_folders_of;
 use fleetune_data::{Next, RowFiles};
+use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys, RowLayout};
-use fleetune_shared::{Notice, Recipe};
 
 use super::super::draft::Draft;
 use super::super::images::ImageUse;
@@ -61,17 +61,12 @@ impl Survey {
                 }
                 _ => it,
             })?;
-        if let Some(evidence) = unquoted_evidence(&reader) {
-            output.notice(&Notice::warning(format!(
-                "{evidence}; the recipe gets `dataset_quoting: false`"
-            )));
-            draft.put("dataset_quoting", false, "quotation marks are a part of the text");
-            recipe = draft.recipe()?;
-            reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
-            table = survey(&mut reader, &files, most, output)?;
-        }
-        if is_running_text(draft, recipe.keys(), &reader, &table) {
-            draft.put("sample_by", "document", "learn across the ends of lines");
+        if is_running_text(draft, recipe.keys(), &reader) {
+            if matches!(&table.columns[..], [text] if raw_data::text_doubt(text).is_none()) {
+                draft.put("sample_by", "document", "learn across the ends of lines");
+            } else {
+                draft.put("sample_by", "line", "the lines look like records");
+            }
             recipe = draft.recipe()?;
             reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
             table = survey(&mut reader, &files, most, output)?;
@@ -100,13 +95,12 @@ impl Survey {
 }
 
 /// Returns whether the rows are the lines of a continuous text, and no key asks for another reading.
-fn is_running_text(draft: &Draft, keys: &RecipeKeys, reader: &RowFiles, table: &Table) -> bool {
+fn is_running_text(draft: &Draft, keys: &RecipeKeys, reader: &RowFiles) -> bool {
     plain_text_of(reader).is_some_and(|it| it.running.is_some())
         && !draft.is_given(&["sample_by"])
         && keys.packing != Some(false)
         && keys.task.unwrap_or_default() == FinetuningTask::Sft
         && keys.prompt_template.is_none()
-        && matches!(&table.columns[..], [text] if raw_data::text_doubt(text).is_none())
 }
 
 /// Adds `image_folder` if a model that sees needs it. Returns all folders that have the images.
