@@ -6,7 +6,7 @@ const MARKUP = "<img src=x>";
 /** Runs the sweep on the file `training`, tests its trials on `data`, and returns its name. */
 async function prepare({ fleetune, recipe, wait }, { training, data }) {
   const parameters = { seed: [1, 2], system_prompt: [MARKUP, "Classify."] };
-  const keys = { dataset_name: training, split_seed: 1, max_steps: 8, eval_steps: 4 };
+  const keys = { dataset_name: training, split_seed: 1, max_steps: 8, eval_steps: 4, load_best_model_at_end: false };
   const scoring = { predict_with_generate: true, eval_max_new_tokens: 4 };
   const { sweep } = fleetune([
     "sweep",

@@ -184,8 +184,8 @@ fn missing(job: &JobView, choice: Option<Weights>) -> Failure {
         ),
         (_, Some(checkpoint), _) if job.weights(None).is_some() => lacks(
             format!("job {id}: its checkpoint of step {} has no best weights", checkpoint.step),
-            "best weights need an evaluation on validation rows, and for a whole model also \
-             `load_best_model_at_end: true`; `@latest` gives the last weights",
+            "best weights need an evaluation on validation rows, and a whole model keeps them only \
+             with `load_best_model_at_end`; `@latest` gives the last weights",
         ),
         (_, Some(_), _) => lacks(
             format!("job {id}: an older agent wrote its checkpoint, which lacks files of a result"),

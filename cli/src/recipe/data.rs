@@ -223,6 +223,13 @@ impl DataSets {
         Ok(self.find(name, config, Wanted::Split(own.unwrap_or(split).to_owned()), options)?.files)
     }
 
+    /// Returns whether any of these files was found as a test split.
+    pub(super) fn has_test_split(&self, files: &[PathBuf]) -> bool {
+        let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tests = found.values().filter(|it| is_for_tests(&it.split));
+        tests.any(|it| it.files.iter().any(|file| files.contains(file)))
+    }
+
     /// Returns how plain text was read for the copies of rows so far.
     pub(crate) fn copied_text(&self) -> Option<PlainText> {
         self.copied_text.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -67,7 +67,7 @@ pub(crate) use of_job::{note_changed_data, recipe_of};
 pub(crate) use packed_rows::packed_rows;
 pub(crate) use pinned::pin_references;
 pub(crate) use quantized_training::QuantizedTraining;
-pub(crate) use resolved::ResolvedRecipe;
+pub(crate) use resolved::{ResolvedRecipe, with_keys_for_data};
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use rpo_alpha::{confine_rpo_alpha, drop_idle_rpo_alpha};
 pub(crate) use stored::StoredFiles;

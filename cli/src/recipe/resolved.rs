@@ -51,6 +51,8 @@ pub(crate) struct ResolvedRecipe {
     pub(crate) unused_quantization: Option<String>,
     /// Present if the recipe has got the keys for running text.
     pub(crate) whole_text: Option<WholeText>,
+    /// Whether the recipe has got `load_best_model_at_end: false`, so that no test split chooses its weights.
+    pub(crate) spares_test_split: bool,
     template: Option<PathBuf>,
     /// Whether a job gets that file as it is, also with a byte-order mark.
     sends_template_verbatim: bool,
@@ -77,9 +79,14 @@ impl ResolvedRecipe {
             .try_for_each(fleetune_serve::SchemaGrammars::check)?;
         let data = local_data(disk, &recipe, &disk.file_options(&recipe, &model.path)?)?;
         let whole_text = WholeText::of(&recipe, &data, &disk.data)?;
-        let recipe = match whole_text {
-            Some(text) => Recipe::try_from(text.apply(recipe.keys().clone()))?.fit_model(&spec)?,
-            None => recipe,
+        let spares_test_split = recipe.keys().load_best_model_at_end.is_none()
+            && recipe.keys().loads_best_model()
+            && disk.data.has_test_split(&data.held_out);
+        let keys = with_keys_for_data(recipe.keys().clone(), whole_text, spares_test_split);
+        let recipe = if keys == *recipe.keys() {
+            recipe
+        } else {
+            Recipe::try_from(keys)?.fit_model(&spec)?
         };
         let vision = disk.vision(&recipe, (&model, &spec), &data)?;
         let recipe = recipe.with_vision(vision);
@@ -109,6 +116,7 @@ impl ResolvedRecipe {
             spec,
             unused_quantization,
             whole_text,
+            spares_test_split,
             local_slots,
         };
         if !run.keeps_inputs() {
@@ -119,7 +127,14 @@ impl ResolvedRecipe {
 
     /// Returns the notes on what the run does differently than its recipe says.
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
-        self.unused_quantization.clone().into_iter().chain(self.whole_text.map(WholeText::note))
+        let of_test_split = self.spares_test_split.then(|| {
+            "`eval_dataset` is a test split, so it chooses no weights, and the result is the last \
+             step; `load_best_model_at_end: true` lets it choose"
+                .to_owned()
+        });
+        [self.unused_quantization.clone(), self.whole_text.map(WholeText::note), of_test_split]
+            .into_iter()
+            .flatten()
     }
 
     fn check_reward_models(&self, disk: &RecipeOnDisk) -> Result<(), Failure> {
@@ -392,6 +407,21 @@ impl ResolvedRecipe {
             Ok(Input { role, file })
         };
         names.into_iter().map(empty).collect()
+    }
+}
+
+/// Returns `keys` with those that the data of their run, or of their sweep's trials, needs.
+pub(crate) fn with_keys_for_data(
+    mut keys: RecipeKeys,
+    whole_text: Option<WholeText>,
+    spares_test_split: bool,
+) -> RecipeKeys {
+    if spares_test_split {
+        keys.load_best_model_at_end = Some(false);
+    }
+    match whole_text {
+        Some(text) => text.apply(keys),
+        None => keys,
     }
 }
 

@@ -51,7 +51,7 @@ impl WholeText {
     }
 
     /// Returns `keys` with this reading.
-    pub(crate) fn apply(self, keys: RecipeKeys) -> RecipeKeys {
+    pub(super) fn apply(self, keys: RecipeKeys) -> RecipeKeys {
         RecipeKeys {
             sample_by: Some(SampleBy::Document),
             packing: Some(true),

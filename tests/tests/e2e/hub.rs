@@ -272,6 +272,8 @@ fn splits_are_printed_sliced_and_kept_apart() {
         assert!(text.contains("1 of 2 validation rows also occur in the training rows"), "{text}");
     }
 
+    assert!(user.read("out/README.md").contains("load_best_model_at_end: false"));
+
     let nested = [("rl/train.jsonl", "a b"), ("rl/test.jsonl", "t"), ("sft/train.jsonl", "c d e")];
     user.hub.put("datasets/lab/nested", &data_files(&nested));
     for (path, rows) in [("rl", 2), ("sft/train.jsonl", 3), ("*/train*#train[1:]", 4)] {

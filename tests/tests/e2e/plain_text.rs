@@ -95,6 +95,8 @@ fn a_recipe_by_hand_learns_a_book_and_poems_whole() {
     lab.run("eval book.txt.out --data other.txt", 0, "each file is a row, as in training");
     lab.run("train r.yaml --set packing=false --out lines", 1, "set `sample_by` to `line`");
     lab.run("train r.yaml --set dataset_split=train[:9] --out lines", 1, "set `sample_by` to");
+    let validated = "train r.yaml --set dataset_name=other.txt --set eval_dataset=book.txt";
+    lab.run(&format!("{validated} --out lines"), 1, "book.txt: looks like running text");
     let lines = lab.json("train r.yaml --set sample_by=line --out lines");
     assert_eq!(lines["summary"]["rows"], 60);
 

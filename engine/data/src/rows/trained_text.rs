@@ -11,7 +11,7 @@ use crate::{BasicError, Result};
 /// Most files whose beginnings decide whether a data set is running text.
 const JUDGED_FILES_MAX: usize = 100;
 
-/// Running text among the training files of a recipe that names no `sample_by`.
+/// Running text among the training or validation files of a recipe that names no `sample_by`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningText {
     /// First file that shows it.
@@ -29,7 +29,7 @@ impl RunningText {
             && keys.task.unwrap_or_default() == FinetuningTask::Sft
     }
 
-    /// Finds running text among the training `files`, if the recipe [needs a unit](Self::needs_unit).
+    /// Finds running text among `files`, if the recipe [needs a unit](Self::needs_unit).
     ///
     /// # Errors
     /// If the first row of a text file cannot be read.
@@ -52,7 +52,7 @@ impl RunningText {
     pub fn refusal(&self) -> BasicError {
         refusal(
             &self.path,
-            "looks like running text, but each line would be learned without the text before it; \
+            "looks like running text, but each line would be a row without the text before it; \
              set `sample_by` to `line`, to `paragraph`, or to `document` with `packing: true` and \
              `packing_strategy: bfd_split`",
         )

@@ -8,6 +8,7 @@ use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe, TrainOrder};
@@ -153,8 +154,10 @@ impl RowChecks {
     /// Refuses unusable data. Returns the refusal instead if unread rows could avert it.
     fn doubt(&mut self, run: Run<'_>, rows: &Rows) -> Result<Option<String>> {
         let keys = run.recipe.keys();
-        if let Some(text) = RunningText::learned_by_lines(keys, &run.order.data.sets.concat())? {
-            return Err(text.refusal().into());
+        for files in [&run.order.data.sets.concat(), &run.order.data.held_out] {
+            if let Some(text) = RunningText::learned_by_lines(keys, files)? {
+                return Err(text.refusal().into());
+            }
         }
         let data = match &rows.loaded {
             Ok(loaded) => &loaded.data,
@@ -162,7 +165,7 @@ impl RowChecks {
             Err(why) => return Err(EngineError::input(why)),
         };
         let checks = [self.rewards(run, rows)?, self.scorers(run, rows)?];
-        if keys.default_since(2, true, false) {
+        if EvalDefaults::of(keys.edition()).refuses_decimal_commas {
             checks.iter().flatten().try_for_each(RewardCheck::refuse_decimal_commas)?;
         }
         let tried = checks.iter().flatten().try_for_each(RewardCheck::require_success);

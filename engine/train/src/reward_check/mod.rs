@@ -18,7 +18,7 @@ pub use self::answers::MadeUp;
 use self::answers::made_up;
 pub(crate) use self::dropout::noise_warnings;
 pub(crate) use self::held_out::{check_held_out, try_held_out};
-use self::references::References;
+pub(crate) use self::references::{References, reads_numbers};
 use crate::scoring::{is_pure, pure_scores, relayed, without_reasoning};
 use crate::{EngineError, Result};
 
@@ -223,7 +223,7 @@ impl RewardCheck {
 
     /// Refuses a column of numbers with decimal commas, which a scorer would read as lists.
     pub(crate) fn refuse_decimal_commas(&self) -> Result<()> {
-        self.references.decimal_commas().map_or(Ok(()), |why| Err(EngineError::input(why)))
+        self.references.refuse_decimal_commas()
     }
 
     /// Checks that no reward failed.

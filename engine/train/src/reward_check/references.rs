@@ -8,10 +8,11 @@ use fleetune_shared::recipe::reward::Builtin;
 use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind};
 
 use super::answers::{compared_column, text_of};
+use crate::{EngineError, Result};
 
 /// Counts of the tried cells, by the title of their scorer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct References(BTreeMap<String, Tried>);
+pub(crate) struct References(BTreeMap<String, Tried>);
 
 #[derive(Clone, Debug, Default)]
 struct Tried {
@@ -26,7 +27,7 @@ struct Tried {
 
 impl References {
     /// Counts the cell of `prompt` that a reward compares with, if there is one.
-    pub(super) fn add(&mut self, reward: &Scorer, prompt: &Prompt, place: &str, is_scored: bool) {
+    pub(crate) fn add(&mut self, reward: &Scorer, prompt: &Prompt, place: &str, is_scored: bool) {
         // These kinds read no numbers, and refuse a cell that they cannot read.
         if reward.text_score().is_some() {
             return;
@@ -37,10 +38,9 @@ impl References {
         };
         let tried = self.0.entry(reward.title()).or_default();
         let described = format!("`{cell:.40}` in the column `{column}` of {place}");
-        let is_text = matches!(reward.kind, ScorerKind::Builtin(Builtin::ExactMatch { .. }));
         tried.cells += 1;
         tried.has_formulas |= cell.contains(['\\', '^', '(']);
-        if !is_text && has_decimal_comma(&cell) {
+        if reads_numbers(reward) && has_decimal_comma(&cell) {
             tried.with_comma.push(described.clone());
         }
         if !is_scored {
@@ -48,15 +48,17 @@ impl References {
         }
     }
 
-    /// Returns the refusal of the first column that has plain numbers with decimal commas.
-    pub(super) fn decimal_commas(&self) -> Option<String> {
-        self.0.iter().filter(|(_, tried)| !tried.has_formulas).find_map(|(title, tried)| {
-            let first = tried.with_comma.first()?;
-            Some(format!(
-                "{title} would misread {first}; write numbers like 1234.5, and a list with a space \
-                 after each comma"
-            ))
-        })
+    /// Refuses a column of plain numbers with decimal commas, which a scorer would read as lists.
+    pub(crate) fn refuse_decimal_commas(&self) -> Result<()> {
+        for (title, tried) in &self.0 {
+            if let Some(first) = tried.with_comma.first().filter(|_| !tried.has_formulas) {
+                return Err(EngineError::input(format!(
+                    "{title} would misread {first}; write numbers like 1234.5, and a list with a \
+                     space after each comma"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first cell of each kind, with the share of its kind.
@@ -78,6 +80,11 @@ impl References {
             }))
         })
     }
+}
+
+/// Returns whether a scorer reads its column as numbers.
+pub(crate) fn reads_numbers(scorer: &Scorer) -> bool {
+    matches!(scorer.kind, ScorerKind::Builtin(Builtin::Numeric(_) | Builtin::CosineScaled { .. }))
 }
 
 /// Returns whether a cell has one comma between digits, which does not set off thousands.

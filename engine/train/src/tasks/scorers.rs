@@ -21,7 +21,7 @@ use super::survey::Survey;
 use crate::encoder_folders::EncoderFolders;
 use crate::encoder_scorer::EncoderScorer;
 use crate::reward_check::environments::empty_episode;
-use crate::reward_check::{RewardCheck, SPREAD, check_row};
+use crate::reward_check::{References, RewardCheck, SPREAD, check_row, reads_numbers};
 use crate::scoring::{Panel, without_reasoning};
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
@@ -34,6 +34,25 @@ pub(super) fn check_scorers(tasks: &Survey, scorers: &[Scorer]) -> Result<()> {
     let Some(first) = &tasks.first_question else { return Ok(()) };
     let row = scored_row(first, &tasks.scored_columns);
     check_row(&Builtins::new(scorers)?, scorers, &row).map_err(at(first))
+}
+
+/// Refuses expected numbers with decimal commas. Reads the tasks only if a reward or scorer reads numbers.
+pub(super) fn check_numbers(tasks: &TaskSet, options: &EvalOptions) -> Result<()> {
+    let scorers = Vec::from_iter(options.all_scorers().filter(|it| reads_numbers(it)));
+    if scorers.is_empty() || !tasks.defaults.refuses_decimal_commas {
+        return Ok(());
+    }
+    let mut references = References::default();
+    tasks.for_each(|item| {
+        if item.question.is_some() {
+            let row = scored_row(&item, &tasks.survey.scored_columns);
+            for scorer in &scorers {
+                references.add(scorer, &row, &item.place, true);
+            }
+        }
+        Ok(())
+    })?;
+    references.refuse_decimal_commas()
 }
 
 /// Tries the environment on the first question of an evaluation. Returns `None` without either.

@@ -223,7 +223,10 @@ fn tasks_in_training_give_the_values_of_the_eval_command() {
                   {"question": "Is the sea very calm today?", "pattern": "."}
                   {"text": "The sea is calm."}"#;
     let ((_rows, rows), (_tasks, tasks)) = (file("rows.jsonl", CALM), file("tasks.jsonl", text));
-    let keys = json!({"metric_for_best_model": "exact_match", "per_device_eval_batch_size": 2});
+    let keys = json!({
+        "metric_for_best_model": "exact_match", "per_device_eval_batch_size": 2,
+        "load_best_model_at_end": false,
+    });
     let run = learning_an_answer(&rows, &tasks, keys);
     let steps = run.steps();
     let order = eval_order(run.order.model.clone(), tasks.clone());
@@ -235,7 +238,8 @@ fn tasks_in_training_give_the_values_of_the_eval_command() {
         assert!((steps[39].extra[name] - expected[own]).abs() < 1e-5, "{name}: {:?}", steps[39]);
     }
     // Measuring changes no weight.
-    let plain = json!({"eval_tasks": null, "eval_max_new_tokens": null});
+    let plain =
+        json!({"eval_tasks": null, "eval_max_new_tokens": null, "load_best_model_at_end": false});
     let plain = learning_an_answer(&rows, &tasks, plain);
     assert_eq!(plain.steps()[39].loss, steps[39].loss);
     assert_eq!(plain.bytes("adapter_model.safetensors"), run.bytes("adapter_model.safetensors"));

@@ -684,8 +684,8 @@ pub struct RecipeKeys {
     /// the run's memory holds, up to 64.
     pub per_device_eval_batch_size: Option<u64>,
     /// Return the weights of the best evaluation instead of the last step's. Default true if the run
-    /// evaluates on a validation set. Writing `true` also saves and keeps a checkpoint of the best step, as
-    /// in transformers.
+    /// evaluates on a validation set that is no test split. Writing `true` also saves and keeps a
+    /// checkpoint of the best step, as in transformers.
     pub load_best_model_at_end: Option<bool>,
     /// Metric that selects the best checkpoint. Default `eval_reward` for tasks with `rewards`,
     /// else that of the first of `scorers`, else `eval_loss`.

@@ -85,6 +85,10 @@ fn numbers_with_decimal_commas_are_refused_unless_they_are_lists() {
     let check = format!("{CHECK} --set dataset_name=t.csv");
     let said = says(&folder, &check, false);
     assert!(said.contains("would misread `2,5`"), "{said}");
+    let eval =
+        format!("eval {} --data t.csv --recipe recipes/r.yaml", demo_asset("model").display());
+    let said = says(&folder, &eval, false);
+    assert!(said.contains("would misread `2,5`"), "{said}");
     let said = says(&folder, &format!("{check} --set defaults_edition=1"), true);
     assert!(said.contains("reads `2,5`") && said.contains("line 3: in `12.500`"), "{said}");
     fs::write(folder.path().join("t.csv"), "question;solution\nA?;2,5\nB?;\\sqrt2\n").unwrap();

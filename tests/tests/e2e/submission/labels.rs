@@ -61,7 +61,7 @@ fn test_rows_that_the_training_file_has_too_are_counted() {
 }
 
 #[test]
-fn a_table_that_quotes_no_cells_gets_the_key_for_that() {
+fn a_table_that_quotes_no_cells_keeps_all_its_rows() {
     let lab = Lab::new();
     let text = |n: usize| match n {
         12 => "\"so it goes".into(),

@@ -265,7 +265,7 @@ pub(super) fn sorted<T>(
                 ),
                 Some(need) if need.contains('@') => format!(
                     "stage `{name}` needs `{need}`, but a stage passes on only its result; leave out \
-                     the part from `@`, and set `load_best_model_at_end` there for its best weights"
+                     the part from `@`; with a validation set, that result is its best weights"
                 ),
                 Some(need) => {
                     let names = names.join("`, `");

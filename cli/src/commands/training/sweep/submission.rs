@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, WholeText, confine_rpo_alpha};
+use crate::recipe::{
+    Changes, RecipeOnDisk, ResolvedRecipe, WholeText, confine_rpo_alpha, with_keys_for_data,
+};
 
 /// Takes the keys that `--set` gives one value out of the search, and unties those that it gives a list.
 pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output: &Output) {
@@ -81,7 +83,7 @@ pub(crate) fn specify(
         Result<Option<Checked>, Failure>,
     ) -> Result<(), Failure>,
 ) -> Result<SweepSpec, Failure> {
-    let (mut seen, mut texts) = (HashSet::new(), Vec::new());
+    let (mut seen, mut texts, mut spares_test_split) = (HashSet::new(), Vec::new(), false);
     for Trial { recipe, mut keys, values } in trials_to_check(&disk.file).map_err(refused)? {
         let values = checked_values(values);
         if !seen.insert(json!(values).to_string()) {
@@ -94,6 +96,7 @@ pub(crate) fn specify(
         };
         let run = ResolvedRecipe::new(disk, recipe).map_err(of_trial)?;
         texts.push(run.whole_text);
+        spares_test_split |= run.spares_test_split;
         let checked = submitter.check(&run).map_err(of_trial);
         visit(&values, run, checked)?;
     }
@@ -106,10 +109,8 @@ pub(crate) fn specify(
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
-    let mut recipe = disk.file.clone().with_visions(visions).into_stored();
-    if let Some(text) = WholeText::of_trials(&texts)? {
-        recipe = text.apply(recipe);
-    }
+    let recipe = disk.file.clone().with_visions(visions).into_stored();
+    let recipe = with_keys_for_data(recipe, WholeText::of_trials(&texts)?, spares_test_split);
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
 }
 
