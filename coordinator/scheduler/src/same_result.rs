@@ -80,8 +80,9 @@ pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
     }
     let earlier = job.spec.to_spec();
     match (&earlier.work, &spec.work) {
-        (Work::Train { .. }, _) => {
-            changed_keys(&earlier, spec).is_some_and(|mut keys| keys.next().is_none())
+        (Work::Train { recipe: then }, Work::Train { recipe: now }) => {
+            then.keys().reads_rows_like(now.keys())
+                && changed_keys(&earlier, spec).is_some_and(|mut keys| keys.next().is_none())
         }
         (Work::Eval(_), _)
             if let Phase::Succeeded { artifact, summary, .. } = &job.phase

@@ -86,7 +86,7 @@ impl RowRules {
 
     /// Returns these rules, or those of the recipe's edition in place of today's.
     pub(crate) fn for_recipe(self, keys: &RecipeKeys) -> Self {
-        if self == Self::Current { keys.default_since(2, self, Self::Fourth) } else { self }
+        if self == Self::Current && !keys.mends_rows() { Self::Fourth } else { self }
     }
 
     /// Returns what these rules mean for the readers of rows.

@@ -53,6 +53,7 @@ impl<'a> EarlierSweep<'a> {
                 && (sweep.phase.is_final()
                     || state.pipelines_with_sweep(&sweep.spec.name).next().is_some())
                 && sweep.spec.dtype_for == spec.dtype_for
+                && sweep.spec.recipe.reads_rows_like(&spec.recipe)
         };
         let candidates = state.sweeps().filter(is_candidate);
         candidates.filter_map(|sweep| Self::of(state, sweep, spec, is_all_tested)).collect()
@@ -81,12 +82,7 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         let lacks = lacks(state, sweep, &search, is_all_tested);
-        let mut spec = extended.unwrap_or(spec);
-        // The files of extensions were accepted under the sweep's defaults, such as a guessed encoding.
-        // This follows the comparison, which must see a default that changes the trials.
-        if spec.inputs.len() > own_inputs {
-            spec.recipe.keep_defaults_of(&sweep.spec.recipe);
-        }
+        let spec = extended.unwrap_or(spec);
         Some(Self { sweep, spec, own_inputs, trials_added, is_wider, lacks })
     }
 

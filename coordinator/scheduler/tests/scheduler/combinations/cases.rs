@@ -26,6 +26,22 @@ fn begun(study: Study) -> Lab {
     lab
 }
 
+fn use_first_edition(pipeline: &mut PipelineSpec) {
+    for stage in &mut pipeline.stages {
+        match &mut stage.work {
+            StageWork::Sweep { spec } => spec.recipe.defaults_edition = Some(1),
+            StageWork::Job { spec } => {
+                if let Work::Train { recipe } = &mut spec.work {
+                    let mut keys = recipe.keys().clone();
+                    keys.defaults_edition = Some(1);
+                    **recipe = keys.into_accepted().unwrap();
+                }
+            }
+            StageWork::Register { .. } => {}
+        }
+    }
+}
+
 fn names(lab: &Lab) -> Vec<String> {
     lab.view().stages.into_iter().map(|stage| stage.name).collect()
 }
@@ -189,26 +205,13 @@ fn a_sweep_goes_on_if_no_trial_needs_the_base_that_is_gone() {
 }
 
 #[test]
-fn a_sweep_with_the_files_of_an_extension_keeps_its_guess_of_the_encoding() {
-    for is_extended in [false, true] {
-        let file = Study { has_own_bases: true, tests_all: false, ..Study::new("grid", 2) };
-        let mut lab = Lab::new(file.clone(), 0);
-        lab.submit_changed(|pipeline| {
-            let StageWork::Sweep { spec } = &mut pipeline.stages[1].work else { unreachable!() };
-            spec.recipe.defaults_edition = Some(1);
-        });
-        lab.finish();
-        let winner = trial_jobs(&lab)[1];
-        if is_extended {
-            lab.extend().unwrap();
-            lab.work_until(|lab| lab.sweep().unwrap().phase.is_final());
-        }
-        let jobs = [winner].into();
-        lab.remove_files(&JobSelection { jobs, ..JobSelection::default() }).unwrap();
-        lab.study = file;
-        let guesses = |job: &Job| job.spec.to_spec().recipe().unwrap().keys().guesses_encoding();
-        assert_eq!(Vec::from_iter(submit_again(&mut lab).iter().map(guesses)), [is_extended]);
-    }
+fn work_that_read_rows_by_earlier_rules_is_not_reused() {
+    let mut lab = Lab::new(Study::new("grid", 2), 0);
+    lab.submit_changed(use_first_edition);
+    lab.finish();
+    let trained = submit_again(&mut lab);
+    assert_eq!(trained.iter().filter(|job| job.trial.is_some()).count(), 2);
+    assert!(trained.iter().any(|job| job.trial.is_none()), "the stage before the sweep");
 }
 
 #[test]
@@ -230,19 +233,7 @@ fn the_edition_of_the_defaults_does_not_hide_a_file_that_runs_already() {
     let lab = begun(Study::new("grid", 2));
     let (spec, tests) = Study::new("grid", 2).pipeline();
     let mut spec = admit::pipeline(lab.state(), spec, &tests).unwrap().spec;
-    for stage in &mut spec.stages {
-        match &mut stage.work {
-            StageWork::Sweep { spec } => spec.recipe.defaults_edition = Some(1),
-            StageWork::Job { spec } => {
-                if let Work::Train { recipe } = &mut spec.work {
-                    let mut keys = recipe.keys().clone();
-                    keys.defaults_edition = Some(1);
-                    **recipe = keys.into_accepted().unwrap();
-                }
-            }
-            StageWork::Register { .. } => {}
-        }
-    }
+    use_first_edition(&mut spec);
     assert!(duplicate_warning(lab.state(), &spec).is_some());
 }
 

@@ -43,6 +43,19 @@ impl RecipeKeys {
         self.edition().keeps_joined_rows()
     }
 
+    /// Returns whether flags of rows are followed, classes translated, questions of pairs found and all turns learned.
+    #[must_use]
+    pub fn mends_rows(&self) -> bool {
+        self.default_since(2, true, false)
+    }
+
+    /// Returns whether equal files and keys give this recipe the rows of `other`. Only reading them would
+    /// tell whether the rules of two editions differ in effect.
+    #[must_use]
+    pub fn reads_rows_like(&self, other: &Self) -> bool {
+        self.mends_rows() == other.mends_rows()
+    }
+
     /// Returns the value in effect of `load_best_model_at_end`.
     #[must_use]
     pub fn loads_best_model(&self) -> bool {
