@@ -14,6 +14,7 @@ use crate::chat::template::json_answer;
 use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::format::checks::Finding;
+use crate::format::checks::flags::RowFlags;
 use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
 use crate::rows::image_columns::ImageColumns;
 use crate::stored::RowRules;
@@ -57,6 +58,7 @@ pub struct RowReader {
     /// `true` if text prompts stay plain only by a guess.
     guesses_style: bool,
     shortener: Option<Shortener>,
+    flags: RowFlags,
 }
 
 impl RowReader {
@@ -92,6 +94,7 @@ impl RowReader {
             has_template,
             guesses_style: false,
             shortener: None,
+            flags: RowFlags::of(&prompting.layout, false),
         })
     }
 
@@ -103,7 +106,8 @@ impl RowReader {
         self.read_as(row, self.purpose)
     }
 
-    /// Returns a reader that takes the question of a pair only from standard columns, as releases up to 0.8.0 did.
+    /// Returns a reader that takes the question of a pair only from standard columns, and whose examples lack
+    /// the answers that a template rewrites, as in releases up to 0.8.0.
     #[must_use]
     pub fn with_standard_questions(mut self) -> Self {
         self.parser.rules = RowRules::Fourth;
@@ -171,7 +175,9 @@ impl RowReader {
         let warnings = Vec::from_iter(parser.warnings);
         let Uses { prompt: asked, example, answer: given, by_layout, is_unasked } =
             uses.map_err(|why| why + &self.layout_hint(row))?;
-        let example = example.map(|line| Example::of(line, row, &self.prompting.layout));
+        let has_all_turns = self.parser.rules.settings().mends_rows;
+        let example = example
+            .map(|line| Example::of(line, row, &self.prompting.layout).with_turns(has_all_turns));
         let example = if is_unasked { Some(Example::unasked()) } else { example };
         let (prompt, columns) = match &asked {
             Some(Line { kind: Kind::Prompt(record, ..), .. }) => {
@@ -268,12 +274,17 @@ impl RowReader {
             && !has_images()
             && let Some(text) = cells.shift_remove("text")
         {
+            cells.retain(|name, cell| !self.flags.has(name, cell));
             return Ok(TaskRow::Text(text, cells.keys().cloned().collect()));
         }
         let mut asked = Box::new(asked?);
         if asked.is_unasked {
             return Ok(TaskRow::Unasked);
         }
+        let is_flag = |name: &str| {
+            written_name(written, name).is_some_and(|name| self.flags.has(name, &written[name]))
+        };
+        asked.unread.retain(|name| !is_flag(name));
         let is_text = |name| cells.get(name).is_some_and(|cell| !cell.is_array());
         // Images ask without a text.
         let is_asked = ["question", "prompt"].into_iter().any(|name| {

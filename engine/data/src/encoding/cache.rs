@@ -36,7 +36,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
         quoting,
         keeps_joined_rows,
         sample_by,
-        joins_splits: _,
+        marked_splits: _,
         images: _,
         image_folder: _,
     } = options;

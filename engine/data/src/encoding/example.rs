@@ -6,6 +6,7 @@ use fleetune_spec::recipe::{DataSettings, OverLength, RowLayout};
 use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
+use super::earlier_turns::Chat;
 use super::encode::Encoder;
 use super::text::TextEncoder;
 use crate::batch::{IGNORED, Row, TokenRow};
@@ -29,6 +30,8 @@ pub struct Example {
     is_preference: bool,
     assistant_only_loss: bool,
     completion_only_loss: bool,
+    /// Whether the answers that a template rewrites get rows of their own.
+    has_all_turns: bool,
     text_bytes: usize,
 }
 
@@ -49,8 +52,14 @@ impl Example {
             is_preference,
             assistant_only_loss: layout.assistant_only_loss.unwrap_or(true),
             completion_only_loss: layout.completion_only_loss.unwrap_or(true),
+            has_all_turns: false,
             text_bytes: columns.values().map(|value| value.to_string().len()).sum(),
         }
+    }
+
+    /// Returns it with or without rows for the answers that a template rewrites. A pair has none.
+    pub(super) fn with_turns(self, has_all_turns: bool) -> Self {
+        Self { has_all_turns: has_all_turns && !self.is_preference, ..self }
     }
 
     fn of_text(text: &str) -> Self {
@@ -111,7 +120,8 @@ impl TextEncoder {
         spec: &ModelSpec,
         block_tokens: usize,
     ) -> Result<Vec<TokenRow>> {
-        let whole = self.example_within(&Example::of_text(text), spec, text.len().max(1))?;
+        let whole =
+            self.example_within(&Example::of_text(text), spec, text.len().max(1))?.remove(0);
         let tokens = block_tokens.min(spec.max_position_embeddings).max(1);
         let blocks = whole.input_ids.chunks(tokens).zip(whole.labels.chunks(tokens));
         let blocks = blocks
@@ -126,7 +136,7 @@ impl TextEncoder {
         // Corpora such as WikiText write `<unk>` for rare words, and no template does.
         let is_rendered = text.split("<unk>").any(|part| self.tokenizer.specials().occur_in(part));
         if is_rendered && self.eos_id().is_ok() {
-            let row = self.example(&Example::of_text(text), spec)?;
+            let row = self.example(&Example::of_text(text), spec)?.remove(0);
             if row.supervised() > 0 {
                 return Ok(row);
             }
@@ -134,12 +144,12 @@ impl TextEncoder {
         self.continuation(&Question::Literal(String::new()), text)
     }
 
-    /// Returns the tokens and labels that training makes of a row. Of a row that is longer than the
-    /// model's context, the end can be missing.
+    /// Returns the tokens and labels that training makes of a row: the whole row, and then its earlier answers
+    /// that the template rewrites. Of a row that is longer than the model's context, the end can be missing.
     ///
     /// # Errors
     /// If the row is left out, or the tokenizer or its chat template refuses it.
-    pub fn example(&self, example: &Example, spec: &ModelSpec) -> Result<TokenRow> {
+    pub fn example(&self, example: &Example, spec: &ModelSpec) -> Result<Vec<TokenRow>> {
         // The caller refuses a text beyond the context.
         self.example_within(example, spec, spec.max_position_embeddings)
     }
@@ -150,7 +160,7 @@ impl TextEncoder {
         example: &Example,
         spec: &ModelSpec,
         max_length: usize,
-    ) -> Result<TokenRow> {
+    ) -> Result<Vec<TokenRow>> {
         let settings = DataSettings {
             max_length,
             over_length: OverLength::Drop,
@@ -162,7 +172,10 @@ impl TextEncoder {
         let encoder = Encoder { shared: self.clone(), words: None, settings, reading };
         let sample = example.sample.clone();
         let sample = sample.map_err(|why| BasicError::input(format!("the row has {why}")))?;
-        let mut row = encoder.encode_sample(*sample)?.row;
+        let chat = if example.has_all_turns { Chat::of(&sample) } else { None };
+        let mut whole = encoder.encode_sample(*sample)?;
+        let turns = chat.map(|it| it.earlier_turns(&mut whole, &encoder)).transpose()?;
+        let mut row = whole.row;
         let last = spec.vocab_size as i64 - 1;
         let ids = row.input_ids.iter().map(|id| i64::from(*id));
         if let Some(id) = ids.chain(row.labels.iter().copied()).find(|id| *id > last) {
@@ -172,6 +185,6 @@ impl TextEncoder {
         if example.is_preference && row.supervised() > 0 {
             row.label_completion();
         }
-        Ok(row)
+        Ok(std::iter::once(row).chain(turns.into_iter().flatten().map(|it| it.row)).collect())
     }
 }

@@ -130,7 +130,9 @@ fn tokenise(
     let translates = settings.generates || common.is_some();
     let mut known = common.clone().unwrap_or_else(|| layout_of(settings));
     let trained = common.map_or_else(|| trained_layout(settings, sets), Ok)?;
-    let flags = rules.settings().mends_rows.then(|| RowFlags::of(&known, reading.is_prompts()));
+    let flags = RowFlags::of(&known, reading.is_prompts());
+    // Rewards get the flags of a prompt.
+    let removes_flags = rules.settings().mends_rows && !reading.is_prompts();
     let follows_flags = !takes_all_rows(settings);
     let mut rows_of_sets = vec![0; sets.len()];
     let mut checks = Vec::from_iter(sets.iter().map(|_| RowChecks::new(scope_of(source))));
@@ -167,11 +169,15 @@ fn tokenise(
                     bytes_read += bytes;
                     absent.see(&columns);
                     checks[set].begin_row(&columns);
-                    let flag = flags.as_ref().and_then(|it| it.take(&mut columns));
-                    if let Some(flag) = flag.filter(|_| follows_flags) {
-                        checks[set].exclude(flag, &place);
+                    if follows_flags
+                        && let Some(flag) = flags.excluding(&columns)
+                        && checks[set].exclude(flag, &place)
+                    {
                         unused.push(read - 1);
                         break 'row None;
+                    }
+                    if removes_flags {
+                        columns.retain(|name, cell| !flags.has(name, cell));
                     }
                     let mut unread = |name: &str| {
                         let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();

@@ -118,8 +118,8 @@ pub struct RowFiles {
     pub(crate) named: Option<&'static Encoding>,
     /// See [`options::FileOptions::guesses_encoding`].
     pub(crate) guesses_encoding: bool,
-    /// See [`options::FileOptions::joins_splits`].
-    pub(crate) joins_splits: bool,
+    /// See [`options::FileOptions::marked_splits`].
+    pub(crate) marked_splits: options::MarkedSplits,
     /// Whether quotation marks enclose the cells of tables. `None` detects it.
     quoting: Option<bool>,
     /// See [`options::FileOptions::keeps_joined_rows`].

@@ -18,9 +18,8 @@ pub struct FileOptions {
     pub encoding: Option<String>,
     /// Whether the encoding is guessed from the bytes, as in work that a release up to 0.8.0 began.
     pub guesses_encoding: bool,
-    /// Whether the rows that a column or a name such as `testset.csv` holds out stay in the split `train`,
-    /// as in such work and in a generation that names no split.
-    pub joins_splits: bool,
+    /// Treatment of the rows that a column or a name such as `testset.csv` holds out.
+    pub marked_splits: MarkedSplits,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
     /// Whether a table that clearly quotes no cells is still read with quoting if it can be, as in work that
@@ -34,6 +33,20 @@ pub struct FileOptions {
     pub image_folder: Option<String>,
 }
 
+/// Treatment of the splits within what `datasets` reads as one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum MarkedSplits {
+    /// They are splits like any other.
+    #[default]
+    Separated,
+    /// They stay in `train`, because a generation that names no split answers all rows.
+    Ignored,
+    /// They stay in `train`, as in work that a release up to 0.8.0 began.
+    Joined,
+    /// They are refused, because the recipe of such work would train on them.
+    Refused,
+}
+
 impl FileOptions {
     /// Returns the options of a recipe.
     #[must_use]
@@ -41,7 +54,10 @@ impl FileOptions {
         Self {
             encoding: keys.dataset_encoding.clone(),
             guesses_encoding: keys.guesses_encoding(),
-            joins_splits: keys.default_since(2, answers_all_rows(keys), true),
+            marked_splits: match answers_all_rows(keys) {
+                true => MarkedSplits::Ignored,
+                false => keys.default_since(2, MarkedSplits::Separated, MarkedSplits::Joined),
+            },
             quoting: keys.dataset_quoting,
             keeps_joined_rows: keys.keeps_joined_rows(),
             sample_by: keys.sample_by,
@@ -75,10 +91,15 @@ impl FileOptions {
             && settings.stratify_by.is_none()
     }
 
-    /// Returns the options of new work, without the guess of encodings.
+    /// Returns the options of new work, without the guess of encodings. They refuse the test rows that stored
+    /// work would join.
     #[must_use]
     pub fn without_guess(&self) -> Self {
-        Self { guesses_encoding: false, ..self.clone() }
+        let marked_splits = match self.marked_splits {
+            MarkedSplits::Joined => MarkedSplits::Refused,
+            other => other,
+        };
+        Self { guesses_encoding: false, marked_splits, ..self.clone() }
     }
 
     /// Checks a new file for work that guesses encodings, so that only stored files get the guess.
@@ -101,7 +122,7 @@ impl FileOptions {
         let images = Some(self.images.clone());
         Ok(RowFiles {
             guesses_encoding: self.guesses_encoding,
-            joins_splits: self.joins_splits,
+            marked_splits: self.marked_splits,
             quoting: self.quoting,
             keeps_joined_rows: self.keeps_joined_rows,
             sample_by: self.sample_by,

@@ -44,6 +44,7 @@ pub use subset::Subset;
 
 use crate::format::checks::splits::split_named;
 use crate::rows::RowFiles;
+use crate::rows::options::MarkedSplits;
 use crate::{BasicError, Result};
 
 /// Rows of a data set that are asked for.
@@ -171,10 +172,18 @@ fn select_tables<F: DataFolder>(
             .map_err(refuse)?
     };
     let mut column = None;
-    if !reader.joins_splits && !request.wanted.is_all() {
+    let is_joined = matches!(reader.marked_splits, MarkedSplits::Ignored | MarkedSplits::Joined);
+    if !is_joined && !request.wanted.is_all() {
+        let joined = (reader.marked_splits == MarkedSplits::Refused).then(|| splits.clone());
         splits.separate_held_out();
         if let Some(names) = splits.only_files().filter(|_| may_have_split_column) {
             column = SplitColumn::find(reader, folder, names, request.wanted.training_end())?;
+        }
+        if joined.is_some_and(|it| it != splits || column.is_some()) {
+            let why = "a column or the names of its files mark rows for validation or test, which the \
+                       recipe's `defaults_edition` takes for training rows; remove that key, or name \
+                       the split `all`";
+            return Err(refuse(why.into()).into());
         }
     }
     let splits = column.as_ref().map_or(splits, Splits::by_column);

@@ -57,7 +57,7 @@ fn a_row_and_its_question_alone_are_asked_as_in_training() {
                 let format = ModelFormat::from(tokenizer.clone()).with(prompting.clone());
                 let asked = RowReader::of(&format).unwrap().read(row.as_object().unwrap()).unwrap();
                 let trained = rows(&loaded).remove(0);
-                let example = encoder.example(&asked.example.unwrap(), &spec()).unwrap();
+                let example = encoder.example(&asked.example.unwrap(), &spec()).unwrap().remove(0);
                 assert_eq!(example.into_text().unwrap(), trained);
                 assert_eq!(asked.answer, Some(assistant("good")), "{keys}");
                 let prompt = one(&bench, row, &keys);

@@ -95,6 +95,7 @@ fn a_question_needs_its_passage() {
         (json!({"question": "Why?", "context": "c", "answer": "So."}), "", "input: context"),
         (json!({"prompt": "Why?", "passage": "At sea.", "completion": "So."}), "", "{{ passage }}"),
         (json!({"prompt": "At sea. Why?", "passage": "At sea.", "completion": "So."}), "", ""),
+        (json!({"instruction": "Why?", "input": "Sea", "context": "Sea", "output": "So."}), "", ""),
         (json!({"instruction": "Write.", "story": "At sea.", "output": "So."}), "", ""),
     ] {
         assert_refusal(bench.load(row.to_string(), keys), part);

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use fleetune_data::encoding::asked::TaskRow;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::{
-    Datasets, LocalFolder, Next, RecipeData, Request, RowRules, Selection, Wanted, for_each_row,
-    select_with,
+    Datasets, LocalFolder, Next, RecipeData, Request, RowReader, RowRules, Selection, Wanted,
+    for_each_row, select_with,
 };
 use fleetune_spec::{DataFiles, Recipe};
 use serde_json::json;
@@ -126,6 +127,49 @@ fn a_flag_keeps_its_row_out_of_training() {
     }
     let error = bench.load(r#"{"text": "a", "train": false}"#, "").unwrap_err().to_string();
     assert!(error.contains("`train: false` excludes the row"), "{error}");
+}
+
+#[test]
+fn stored_work_tells_of_the_flags_that_it_ignores() {
+    let loaded = Bench::new().load_by(RowRules::Fourth, r#"{"text": "a", "train": false}"#, "");
+    assert!(loaded.notes.concat().contains("on a row is ignored"), "{:?}", loaded.notes);
+}
+
+#[test]
+fn an_evaluation_lists_no_flag_as_unread() {
+    let reader = RowReader::new(&settings("").prompting(), true).unwrap();
+    for row in [
+        json!({"text": "a", "train": false, "id": 1}),
+        json!({"instruction": "a", "output": "b", "Weight": 0, "id": 1}),
+    ] {
+        let unread = match reader.read_task(row.as_object().unwrap()).unwrap() {
+            TaskRow::Text(_, unread) => unread,
+            TaskRow::Asked(asked, _) => asked.unread,
+            TaskRow::Unasked => panic!("{row}"),
+        };
+        assert_eq!(unread, ["id"], "{row}");
+    }
+}
+
+#[test]
+fn a_recipe_of_the_first_edition_takes_no_new_data_with_test_rows() {
+    let bench = Bench::new();
+    let select = |path: &Path, wanted: &str, keys: &str| {
+        let (slices, wanted) = (tempfile::tempdir().unwrap(), &split(wanted));
+        let request = Request { title: "set", config: None, wanted, slices: slices.path() };
+        let keys = format!("defaults_edition: 1\n{keys}");
+        let mut reader = FileOptions::of(recipe(&keys).keys()).without_guess().reader().unwrap();
+        select_with(&mut reader, &mut LocalFolder::open(path).unwrap(), &request).map(drop)
+    };
+    let marked = bench.file("all.csv", MARKED);
+    let [plain, _] = ["trainset.csv", "testset.csv"].map(|name| bench.file(name, "text\na\n"));
+    for path in [&marked, &bench.folder.path().join("*set.csv")] {
+        let error = select(path, "train", "").unwrap_err().to_string();
+        assert!(error.contains("`defaults_edition`"), "{error}");
+        select(path, "all", "").unwrap();
+        select(path, "train", "task: generate").unwrap();
+    }
+    select(&plain, "train", "").unwrap();
 }
 
 #[test]

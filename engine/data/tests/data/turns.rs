@@ -1,10 +1,11 @@
 //! Chats whose template rewrites earlier answers, as that of Qwen3 does.
 
-use fleetune_data::{Datasets, Next, RowRules, for_each_row};
+use fleetune_data::encoding::text::TextEncoder;
+use fleetune_data::{Datasets, Next, RowReader, RowRules, for_each_row};
 use fleetune_test_support::FamilyTemplate;
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, settings, spec};
+use crate::bench::{Bench, rows, settings, spec};
 use crate::families::{bench, served};
 
 const LONG: &str = "max_length: 8192\n";
@@ -41,6 +42,21 @@ fn every_answer_is_learned_once_after_the_prompt_of_a_server() {
     row["messages"][3]["train"] = json!(false);
     let shown = bench.preview(&row.to_string(), LONG);
     assert!(shown.len() == 2 && !shown.concat().contains("Count."), "{shown:?}");
+}
+
+#[test]
+fn the_loss_of_an_evaluation_covers_the_answers_of_training() {
+    let (bench, row) = (qwen3(), chat("Sea"));
+    let encoder = TextEncoder::new(&bench.tokenizer, &spec(), RowRules::Current).unwrap();
+    let measured = |reader: &RowReader| {
+        let example = reader.read(row.as_object().unwrap()).unwrap().example.unwrap();
+        let all = encoder.example(&example, &spec()).unwrap();
+        Vec::from_iter(all.into_iter().map(|it| it.into_text().unwrap()))
+    };
+    let trained = rows(&bench.load(row.to_string(), LONG).unwrap());
+    let reader = RowReader::new(&settings("").prompting(), true).unwrap();
+    assert_eq!(measured(&reader), trained);
+    assert_eq!(measured(&reader.with_standard_questions()), trained[..1]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::rows::options::FileOptions;
+use fleetune_data::rows::options::{FileOptions, MarkedSplits};
 use fleetune_shared::Recipe;
 
 use crate::Failure;
@@ -39,7 +39,10 @@ impl TrainingSets {
             config,
             split,
             // An evaluation is new work, also with the recipe of an old job.
-            options: FileOptions::of(recipe.keys()).without_guess(),
+            options: FileOptions {
+                marked_splits: MarkedSplits::Separated,
+                ..FileOptions::of(recipe.keys()).without_guess()
+            },
         }
     }
 

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use super::Finding;
 use crate::chat::conversation::{Role, TRAIN_FLAG_KEYS};
-use crate::column_names::{Trait, column_key, is_spelling_of, written_name};
+use crate::column_names::{Trait, column_key, is_spelling_of};
 use crate::format::names::TRAIN_FLAGS;
 use crate::format::{Kind, Sample, chats};
 use crate::rows::image_columns::items;
@@ -15,6 +15,7 @@ use crate::values::truth_of;
 const MEASURES: [&str; 3] = ["loss", "masked", "training"];
 
 /// Columns that can exclude a whole row from training.
+#[derive(Clone, Debug)]
 pub(crate) struct RowFlags {
     /// Names, each with the value that excludes a row.
     flags: Vec<(&'static str, bool)>,
@@ -36,25 +37,24 @@ impl RowFlags {
         Self { flags: all_flags().filter(|(name, _)| !is_read(name)).collect(), are_prompts }
     }
 
-    /// Returns the flag that excludes a row as its file has it, with its value. Removes all flags from
-    /// an example, because they are no text for a prompt.
-    pub(crate) fn take(&self, row: &mut Map<String, Value>) -> Option<String> {
-        let mut found = None;
-        for &(flag, excluding) in &self.flags {
-            let Some(name) = written_name(row, flag).cloned() else { continue };
-            let cell = &row[&name];
-            let is_number =
-                cell.is_number() || cell.as_str().is_some_and(|it| it.contains(['0', '1']));
-            let is_data = is_number && (self.are_prompts || MEASURES.contains(&flag));
-            let Some(value) = truth_of(cell).filter(|_| !is_data) else { continue };
-            if value == excluding && found.is_none() {
-                found = Some(format!("{name}: {cell}"));
-            }
-            if !self.are_prompts {
-                row.shift_remove(&name);
-            }
-        }
-        found
+    /// Returns the flag that excludes a row as its file has it, with its value.
+    pub(crate) fn excluding(&self, row: &Map<String, Value>) -> Option<String> {
+        let (name, cell) =
+            row.iter().find(|(name, cell)| self.excludes(name, cell) == Some(true))?;
+        Some(format!("{name}: {cell}"))
+    }
+
+    /// Returns whether a cell is a flag, and so no text for a prompt.
+    pub(crate) fn has(&self, name: &str, cell: &Value) -> bool {
+        self.excludes(name, cell).is_some()
+    }
+
+    /// Returns whether a cell excludes its row; `None` if it is no flag.
+    fn excludes(&self, name: &str, cell: &Value) -> Option<bool> {
+        let (flag, excluding) = self.flags.iter().find(|(flag, _)| is_spelling_of(name, flag))?;
+        let is_number = cell.is_number() || cell.as_str().is_some_and(|it| it.contains(['0', '1']));
+        let is_data = is_number && (self.are_prompts || MEASURES.contains(flag));
+        truth_of(cell).filter(|_| !is_data).map(|value| value == *excluding)
     }
 }
 

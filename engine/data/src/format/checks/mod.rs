@@ -44,6 +44,8 @@ pub(crate) enum Finding {
     BoxMark,
     /// This key and value exclude a whole row.
     RowFlag(String),
+    /// The same in stored work, which learns the row.
+    IgnoredRowFlag(String),
     /// This key and value would exclude a part of a message.
     PartFlag(String),
     /// An excluded turn is learned, because this key of the recipe is false.
@@ -109,6 +111,7 @@ impl Finding {
             | Self::OtherSystem(_)
             | Self::UnshownColumn(_)
             | Self::UnshownFile(_)
+            | Self::IgnoredRowFlag(_)
             | Self::TurnFlag(_) => Treatment::Warning,
         }
     }
@@ -134,7 +137,8 @@ impl Finding {
                 "the answers of a pair follow no prompt".into(),
                 format!(
                     "give each pair its question, or name that column in \
-                     `dataset_columns: {{instruction: {}}}`",
+                     `dataset_columns: {{instruction: {}}}`; to rank bare texts, keep only `chosen` \
+                     and `rejected`",
                     column.as_deref().unwrap_or("NAME")
                 ),
             ),
@@ -192,6 +196,10 @@ impl Finding {
                 format!("`{flag}` excludes the row from training"),
                 "`dataset_split: all` takes such rows too".into(),
             ),
+            Self::IgnoredRowFlag(flag) => (
+                format!("`{flag}` on a row is ignored, so the row is learned"),
+                "remove `defaults_edition` from the recipe, and train again".into(),
+            ),
             Self::PartFlag(flag) => (
                 format!("`{flag}` on a part of a message cannot be followed"),
                 "set it on the whole message, or move the part into the prompt".into(),
@@ -248,10 +256,15 @@ impl RowChecks {
         self.named_image = if self.scope.sees { images::named_image(row) } else { None };
     }
 
-    /// Counts this row as left out by its `flag`.
-    pub(crate) fn exclude(&mut self, flag: String, place: &str) {
-        self.rows += 1;
-        self.count(Finding::RowFlag(flag), place);
+    /// Counts the `flag` that excludes this row, and returns whether the row is left out.
+    pub(crate) fn exclude(&mut self, flag: String, place: &str) -> bool {
+        if self.scope.mends_rows {
+            self.rows += 1;
+            self.count(Finding::RowFlag(flag), place);
+        } else {
+            self.count(Finding::IgnoredRowFlag(flag), place);
+        }
+        self.scope.mends_rows
     }
 
     /// Checks the `line` that this row has become, and returns whether it is used. `findings` are those

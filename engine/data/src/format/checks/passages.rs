@@ -36,11 +36,14 @@ pub(in crate::format) fn check(
     let mut read = read.filter(|name| columns.was_read(name));
     let (name, asked) = read.find_map(|name| Some((name, columns.peek(name)?.as_str()?)))?;
     let question = settings.names.columns.get(name).map_or(name, String::as_str);
+    let added = ["input", "system"].into_iter().filter(|name| columns.was_read(name));
+    let added = added.filter_map(|name| columns.peek(name)?.as_str());
+    let shown = Vec::from_iter(added.chain([asked]));
     let mut passages =
         columns.unread().filter(|it| is_passage(it, question) && !filled.reads(it, settings));
     passages.find_map(|column| {
         let can_be_input = match columns.peek(column)? {
-            Value::String(text) if !asked.contains(text.trim()) => {
+            Value::String(text) if !shown.iter().any(|it| it.contains(text.trim())) => {
                 name != "prompt" && columns.peek("input").is_none_or(is_blank)
             }
             Value::Array(_) | Value::Object(_) => false,
