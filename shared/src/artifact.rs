@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::score_marks::ScoreMarks;
+use crate::trained_rows::TrainedRows;
 use crate::{BlobHash, ByteSize, JobId, Recipe, loop_commands};
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
@@ -207,6 +208,7 @@ impl Artifact {
             VALIDATION_ROWS_FILE,
             ScoreMarks::FILE,
             Self::SCORE_RULES,
+            TrainedRows::FILE,
         ];
         self.files.iter().filter(move |file| !own.contains(&file.name.as_str()))
     }

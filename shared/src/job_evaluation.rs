@@ -6,7 +6,6 @@
 use fleetune_spec::input_names::EvalFile;
 use fleetune_spec::recipe::metric::{is_likelihood_score, is_scorer_metric};
 use fleetune_spec::recipe::settings::scorer::{Scorer, judge_names};
-use fleetune_spec::recipe::settings::text_score::TextMeasure;
 use fleetune_spec::recipe::settings::tools::ToolSettings;
 use fleetune_spec::recipe::validate::scorers::ScorerList;
 use serde_json::{Map, Value, json};
@@ -14,7 +13,7 @@ use serde_json::{Map, Value, json};
 use crate::conditions::{Aspect, Condition, Conditions};
 use crate::inputs::{InputKind, JobInputs};
 use crate::recipe::eval_metric_name;
-use crate::score_rules::{Correction, ScoreRules};
+use crate::score_rules::ScoreRules;
 use crate::trained_rows::TrainedRows;
 use crate::view::JobView;
 use crate::{
@@ -318,7 +317,7 @@ impl JobEvaluation {
                     let files = JobInputs(&self.inputs).digest_of(|it| it.fills(&slot));
                     json!([format!("{:?}", encoder.measure), files])
                 }
-                None if self.has_suited_tokenizer(scorer) => {
+                None if self.rules.has_suited_tokenizer(scorer) == Some(true) => {
                     json!([format!("{:?}", scorer.kind), "suited"])
                 }
                 None => json!(format!("{:?}", scorer.kind)),
@@ -327,13 +326,6 @@ impl JobEvaluation {
         let files = self.hashes(|it| is_of_scorer(it) || *it == InputKind::Eval(EvalFile::Scorers));
         let exact = self.scorers().iter().find(|it| it.name == score).map(identity);
         Condition { exact, rough: Some(json!(files)) }
-    }
-
-    fn has_suited_tokenizer(&self, scorer: &Scorer) -> bool {
-        self.rules.has(Correction::SuitedTokenizer)
-            && scorer
-                .text_score()
-                .is_some_and(|it| it.measure == TextMeasure::Bleu { tokenize: None })
     }
 
     fn file(&self, which: EvalFile) -> Option<&Input> {

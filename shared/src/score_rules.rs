@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use fleetune_spec::input_names::EvalFile;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use serde::Serialize;
 use serde_json::json;
 
@@ -26,7 +27,7 @@ pub enum Correction {
     /// The answer of a few-shot example has the white space that training gives it.
     RenderedExamples,
     /// BLEU has another tokenizer than `13a` without naming it. It comes with version 0.9.0, and is a
-    /// [condition of the scorer](ScoreRules::has).
+    /// [condition of the scorer](ScoreRules::has_suited_tokenizer).
     SuitedTokenizer,
 }
 
@@ -104,10 +105,13 @@ impl ScoreRules {
         known.map_or(Self::Unknown, |(_, set)| Self::Corrected(set.clone()))
     }
 
-    /// Returns whether the result records a correction.
+    /// Returns whether a `scorer` has had the tokenizer that suits its references. `None` unless it is
+    /// BLEU without `tokenize`, and the rules are known.
     #[must_use]
-    pub fn has(&self, correction: Correction) -> bool {
-        matches!(self, Self::Corrected(all) if all.contains(&correction))
+    pub fn has_suited_tokenizer(&self, scorer: &Scorer) -> Option<bool> {
+        let is_suited =
+            matches!(self, Self::Corrected(all) if all.contains(&Correction::SuitedTokenizer));
+        (scorer.lacks_tokenizer() && *self != Self::Unknown).then_some(is_suited)
     }
 
     /// Returns the condition of a score, by its name in `fleetune eval`: whether it is corrected. One

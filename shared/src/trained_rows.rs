@@ -1,4 +1,4 @@
-//! Record of the rows of an evaluation that its weights were trained on.
+//! Record of the rows of an evaluation, or of a run's `eval_tasks`, that its weights were trained on.
 //!
 //! Only a result with such rows has it. Evaluations of one file have measured the same rows if their
 //! records have the same hash, so no later version may write it differently.

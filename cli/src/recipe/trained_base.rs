@@ -122,13 +122,30 @@ impl TrainedBase {
         })
     }
 
-    /// Says why the training behind `name` cannot be read, and returns the default.
+    /// Says why the training behind `name` cannot be read, and returns the default. No score may depend on that.
     pub(crate) fn unknown(context: &Context, name: &str, why: &str) -> Self {
         context.output.note(&sanitize_line(&format!(
-            "{name}: cannot tell whether its training quantised the base, and assumes that it \
-             did not: {why}"
+            "{name}: cannot tell how it was trained, so only --quantization quantises its base: {why}"
         )));
         Self::default()
+    }
+
+    /// Explains a `failure` to read the training behind `name`, whose storage is needed.
+    pub(crate) fn without_storage(name: &str, failure: Failure) -> Failure {
+        failure
+            .reworded(|why| {
+                format!("cannot tell how the training of {name} stored its base: {why}")
+            })
+            .hint("say it with --quantization, such as `as-stored` or `nf4`")
+    }
+
+    /// Does the same if its way of reading plain text is needed.
+    pub(crate) fn without_text(name: &str, failure: Failure) -> Failure {
+        failure
+            .reworded(|why| {
+                format!("cannot tell how the training of {name} read plain text: {why}")
+            })
+            .hint("say it with --sample-by and --block-tokens")
     }
 
     fn of(recipe: RecipeKeys) -> Self {

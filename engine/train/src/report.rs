@@ -11,6 +11,7 @@ use fleetune_shared::result_files::{
 };
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::ScoreRules;
+use fleetune_shared::trained_rows::TrainedRows;
 use serde::Serialize;
 
 use crate::{EngineError, Result, transfer};
@@ -102,6 +103,7 @@ fn remove_replaced_format(out: &Path, new: &[OsString]) -> io::Result<()> {
                     VALIDATION_ROWS_FILE,
                     ScoreMarks::FILE,
                     ScoreRules::FILE,
+                    TrainedRows::FILE,
                 ])
                 .any(|it| name == it)
     };

@@ -9,7 +9,6 @@ use fleetune_data::rows::options::FileOptions;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
-use fleetune_shared::trained_rows::TrainedRows;
 use serde_json::json;
 
 use crate::{EngineError, Result};
@@ -18,8 +17,7 @@ use crate::{EngineError, Result};
 pub(crate) struct ValidationRows(String);
 
 impl ValidationRows {
-    /// Describes the held-out `rows`. `of_tasks` are the trained rows of `eval_tasks`.
-    pub(crate) fn of(recipe: &Recipe, rows: &Dataset, of_tasks: Option<&TrainedRows>) -> Self {
+    pub(crate) fn of(recipe: &Recipe, rows: &Dataset) -> Self {
         let positions = rows.file_positions();
         let bytes = Vec::from_iter(positions.iter().flat_map(|row| row.to_le_bytes()));
         let split = match recipe.data.held_out {
@@ -33,9 +31,6 @@ impl ValidationRows {
         let is_cut = recipe.data.packing.splits() && rows.len() > positions.len();
         if is_cut || FileOptions::of(recipe.keys()).reads_blocks(&recipe.data) {
             record["blocks_hash"] = json!(rows.hash());
-        }
-        if let Some(trained @ TrainedRows::LeftOut { .. }) = of_tasks {
-            record["tasks"] = json!(trained);
         }
         Self(format!("{record}\n"))
     }

@@ -23,6 +23,7 @@ pub const IGNORED: &str = "\
 /score_marks.json
 /score_rules.json
 /trained_prompts.hashes
+/trained_rows.json
 /validation_rows.json
 /checkpoint-*/
 /.checkpoint-*/

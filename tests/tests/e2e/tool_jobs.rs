@@ -167,6 +167,32 @@ fn a_stage_tests_with_the_tools_of_its_training_unless_it_names_others() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_stage_is_refused_if_it_cannot_know_the_tools_of_the_best_trial() {
+    let mut lab = lab();
+    lab.0.start_agent_with("open", &PYTHON, &[]);
+    let row = |text: &str| format!("{}\n", json!({"instruction": text, "output": "11"}));
+    lab.write("rl/rows.jsonl", &["apple?", "pear?", "plum?"].map(row).concat());
+    // These trials have the same loss, so their sweep is accepted.
+    let search = json!({
+        "model_name_or_path": fixture("tools/model"), "dataset_name": "rows.jsonl",
+        "tools": ["lookup.py:lookup"], "test_split_size": 1, "predict_with_generate": true,
+        "metric_for_best_model": "loss", "max_steps": 1, "max_length": 256,
+        "eval_max_new_tokens": 8, "sweep": {"parameters": {"max_tool_calling_iterations": [1, 2]}},
+    });
+    lab.write("rl/s.yaml", &search.to_string());
+    for (keys, status, said) in [
+        ("", 1, "the trials differ in their tools"),
+        (", tools: ['rl/lookup.py:lookup']", 0, ""),
+        (", trials: all", 0, ""),
+    ] {
+        let test = format!("{{eval: questions.jsonl, of: s, max_new_tokens: 8{keys}}}");
+        lab.write("p.yaml", &format!("stages: {{s: {{sweep: rl/s.yaml}}, test: {test}}}"));
+        lab.run("pipeline p.yaml --dry-run", status, said);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_dry_run_counts_the_schemas_and_tries_the_environment() {
     let lab = lab();
     recipe(&lab, "short", &json!({"max_length": 72 + 40}));

@@ -1,8 +1,9 @@
 //! Storage of the base for `chat`, `generate`, `eval` and `serve` on this machine.
 //!
-//! Except in `eval`, the base stays as its files store it wherever that works. Otherwise it is quantised as in the
-//! result's training: at once if its weights alone exceed the memory, and else after a try has run out
-//! of memory. No estimate decides, because it would change the numbers of runs that just fit. If that is
+//! `eval` quantises the base as the training did. For the other commands, the base stays as its files
+//! store it wherever that works. Otherwise it is quantised as in the result's training: at once if its
+//! weights alone exceed the memory, and else after a try has run out of memory.
+//! No estimate decides, because it would change the numbers of runs that just fit. If that is
 //! not enough and the training had `layer_offloading`, blocks stream from host memory by the same rule.
 
 use std::path::{Path, PathBuf};
@@ -70,11 +71,23 @@ pub(super) struct BaseStorage {
 impl BaseStorage {
     /// Chooses the storage for the first try, and names the size of a large model on the CPU.
     pub(super) fn choose(context: &Context, run: &LocalRun<'_>) -> Result<Self, Failure> {
+        Self::new(context, run, run.flag == Some(StorageArg::AsTrained))
+    }
+
+    /// Does the same for an evaluation, which takes the storage of the training unless a flag names another.
+    pub(super) fn like_training(context: &Context, run: &LocalRun<'_>) -> Result<Self, Failure> {
+        let needs_training = run.flag.is_none_or(|it| it == StorageArg::AsTrained);
+        let mut storage = Self::new(context, run, needs_training)?;
+        storage.fall_back("scores depend on the storage");
+        Ok(storage)
+    }
+
+    fn new(context: &Context, run: &LocalRun<'_>, needs_training: bool) -> Result<Self, Failure> {
         let LocalRun { model, device, flag, fleet_form, .. } = *run;
         let output = context.output;
         let (trained, may_stream) = match flag {
             Some(flag) if flag != StorageArg::AsTrained && device == Device::Cpu => (None, false),
-            _ => first_quantized(context, run)?,
+            _ => first_quantized(context, run, needs_training)?,
         };
         // Loading reports a model that cannot be read.
         let is_packed = fleetune_model::spec_of(model).is_ok_and(|spec| has_packed_weights(&spec));
@@ -137,12 +150,6 @@ impl BaseStorage {
     /// Returns the format to load the base in; `None` for that of its files.
     pub(super) fn quantization(&self) -> Option<Quantization> {
         self.current
-    }
-
-    /// Returns it for an evaluation, which takes the storage of the training unless a flag names another.
-    pub(super) fn like_training(mut self) -> Self {
-        self.fall_back("scores depend on the storage");
-        self
     }
 
     /// Takes the storage of the training after a try has run out of memory. The caller must free all
@@ -231,6 +238,7 @@ impl BaseStorage {
 fn first_quantized(
     context: &Context,
     run: &LocalRun<'_>,
+    needs_training: bool,
 ) -> Result<(Option<(Quantization, String)>, bool), Failure> {
     let mut may_stream = false;
     for name in &run.results {
@@ -241,11 +249,11 @@ fn first_quantized(
                     return Ok((Some((how, name.display().to_string())), may_stream));
                 }
             }
-            // The weights are usable without their recipe, unless the user asks for its storage.
-            Err(Failure::Error(why)) if run.flag != Some(StorageArg::AsTrained) => {
+            // The weights are usable without their recipe.
+            Err(Failure::Error(why)) if !needs_training => {
                 TrainedBase::unknown(context, &name.to_string_lossy(), &why.message);
             }
-            Err(other) => return Err(other),
+            Err(other) => return Err(TrainedBase::without_storage(&name.to_string_lossy(), other)),
         }
     }
     Ok((None, may_stream))

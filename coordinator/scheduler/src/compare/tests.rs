@@ -455,6 +455,23 @@ fn scored_by(corrections: Option<&[Correction]>) -> Option<fleetune_shared::Arti
 }
 
 #[test]
+fn trainings_differ_in_the_tokenizer_of_bleu_and_in_the_tasks_that_they_leave_out() {
+    let keys = json!({"eval_tasks": "t", "scorers": ["bleu"], "metric_for_best_model": "bleu"});
+    let warnings = |corrections: &[Correction], record: Option<&str>| {
+        let mut runs = [1, 2].map(|id| scored(id, &keys, 0.5, 1.0));
+        let mut result = scored_by(Some(corrections)).unwrap();
+        result.files.extend(record.map(|name| data(name, 7).file));
+        (runs[0].job.artifact, runs[1].job.artifact) = (scored_by(Some(&[])), Some(result));
+        compared(&runs).warnings.join("\n")
+    };
+    assert_eq!(warnings(&[], None), "");
+    let found = warnings(&[Correction::SuitedTokenizer], None);
+    assert!(found.contains("`tokenize`") && found.contains("`eval_bleu` is not"), "{found}");
+    let found = warnings(&[], Some("trained_rows.json"));
+    assert!(found.contains("their rows") && found.contains("`eval_bleu` is not"), "{found}");
+}
+
+#[test]
 fn only_an_earlier_and_a_corrected_score_get_a_warning() {
     let keys = json!({"predict_with_generate": true, "metric_for_best_model": "exact_match"});
     let warnings = |rules: [Option<&[Correction]>; 2]| {

@@ -5,7 +5,7 @@ use fleetune_shared::conditions::{Aspect, Condition, Conditions};
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
 use fleetune_shared::recipe::metric::is_scorer_metric;
-use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::recipe::split::split_seed;
 use fleetune_shared::recipe::{
     FinetuningTask, HeldOut, OverLength, is_task_metric, reward_of_metric, task_metrics,
@@ -13,6 +13,7 @@ use fleetune_shared::recipe::{
 use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::trial_label::SEED;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, BlobHash, Input, InputRole, Recipe};
@@ -121,6 +122,8 @@ impl<'a> Training<'a> {
             tasks.is_some() || self.recipe.is_some_and(|it| it.keys().eval_tasks.is_some());
         if kind == Kind::Tasks && has_tasks {
             all.extend([setting("eval_tasks", tasks.map(Value::from))]);
+            let left_out = self.has_saved().then(|| json!([self.record(TrainedRows::FILE)]));
+            all.insert(Aspect::Rows, Condition::exactly(left_out));
         } else {
             all.insert(Aspect::Rows, self.validation_rows());
         }
@@ -133,7 +136,13 @@ impl<'a> Training<'a> {
         if let Some(recipe) = self.recipe {
             let keys = Key::all().filter(|key| kind.depends_on(key));
             all.extend(keys.map(|key| setting(key.name(), self.value(recipe, key))));
-            all.insert(Aspect::Scorer, Condition::exactly(self.scorer(recipe, metric)));
+            let scorer = scorer_of(recipe, metric);
+            all.insert(Aspect::Scorer, Condition::exactly(scorer.map(|it| self.identity_of(it))));
+            let of_tasks = scorer.filter(|_| kind == Kind::Tasks);
+            let is_suited =
+                of_tasks.and_then(|it| ScoreRules::of(self.saved).has_suited_tokenizer(it));
+            let name = is_suited.map(|it| json!(if it { "by script" } else { "13a" }));
+            all.extend([setting("tokenize", name)]);
         }
         all
     }
@@ -184,14 +193,17 @@ impl<'a> Training<'a> {
         Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)
     }
 
-    /// Identifies the reward or the scorer that gives a metric.
-    fn scorer(self, recipe: &Recipe, metric: &str) -> Option<Value> {
-        let (all, name) = match reward_of_metric(metric) {
-            Some(name) => (recipe.reward_scorers(), name),
-            None => (recipe.eval_scorers(), metric.strip_prefix("eval_")?),
-        };
-        let scorer = all.iter().find(|it| it.name == name && !is_task_metric(metric))?;
+    fn identity_of(self, scorer: &Scorer) -> Value {
         let code = scorer.python().and_then(|it| JobInputs(self.inputs).identity_of(it));
-        Some(code.unwrap_or_else(|| format!("{:?}", scorer.kind)).into())
+        code.unwrap_or_else(|| format!("{:?}", scorer.kind)).into()
     }
+}
+
+/// Returns the reward or the scorer that gives a metric.
+fn scorer_of<'a>(recipe: &'a Recipe, metric: &str) -> Option<&'a Scorer> {
+    let (all, name) = match reward_of_metric(metric) {
+        Some(name) => (recipe.reward_scorers(), name),
+        None => (recipe.eval_scorers(), metric.strip_prefix("eval_")?),
+    };
+    all.iter().find(|it| it.name == name && !is_task_metric(metric))
 }

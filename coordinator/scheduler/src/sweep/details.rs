@@ -4,6 +4,7 @@ use fleetune_shared::overview::stored::Recorded;
 use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::sweep_view::StoppedTrial;
+use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{SweepView, job_ranges};
 
 use super::ending::sweep_ending;
@@ -93,7 +94,9 @@ fn conditions_warning(state: &State, view: &SweepView) -> Option<String> {
         known.next().is_none_or(|first| known.all(|other| other == first))
     };
     if trainings.iter().all(|it| it.inputs == trainings[0].inputs)
-        && [VALIDATION_ROWS_FILE, ScoreRules::FILE].into_iter().all(have_one_record)
+        && [VALIDATION_ROWS_FILE, ScoreRules::FILE, TrainedRows::FILE]
+            .into_iter()
+            .all(have_one_record)
     {
         return None;
     }

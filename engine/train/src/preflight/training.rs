@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_data::Preview;
+use fleetune_data::{Dataset, Preview};
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
@@ -54,6 +54,7 @@ struct Findings {
     generated: Option<Rows>,
     is_partial: bool,
     steps_total: Option<u64>,
+    validation_rows: Option<Vec<u64>>,
 }
 
 impl Checked {
@@ -102,6 +103,12 @@ impl Checked {
     #[must_use]
     pub fn steps_total(&self) -> Option<u64> {
         self.0.steps_total
+    }
+
+    /// Returns the places of the validation rows in their files, if the check has read all rows.
+    #[must_use]
+    pub fn validation_rows(&self) -> Option<&[u64]> {
+        self.0.validation_rows.as_deref()
     }
 
     /// Returns the trials of the built-in rewards and of the built-in scorers, with their made-up answers.
@@ -214,6 +221,8 @@ pub(super) fn check(
         Ok(TrainingData::Prompts(prompts)) => Some(Rollouts::steps_total(recipe, prompts)),
         Ok(TrainingData::Commands) | Err(_) => None,
     };
+    let whole = rows.loaded.as_ref().ok().filter(|_| !rows.is_partial);
+    let validation_rows = whole.and_then(|it| it.data.held_out_rows()).map(Dataset::file_positions);
     let (base, adapter) = (order.model.clone(), planned.map(|planned| planned.config));
     let scores = matches!(recipe.objective, Objective::Reward(_));
     let outline = Outline { base, spec: spec.clone(), adapter, scores, format, stop_ids };
@@ -228,6 +237,7 @@ pub(super) fn check(
         generated,
         is_partial: rows.is_partial,
         steps_total,
+        validation_rows,
     })))
 }
 

@@ -150,9 +150,7 @@ impl Setup {
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
         let trained_prompts = trained_prompts(order, &recipe, &data, observer)?;
-        let of_tasks = tasks.as_ref().and_then(|it| it.trained_rows.as_ref());
-        let validation_rows =
-            data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows, of_tasks));
+        let validation_rows = data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows));
         let precision_row = precision::row((&recipe, products), &spec, format.as_ref())?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
         let format_of_samples = format.clone().filter(|_| has_sample_answers(&recipe));

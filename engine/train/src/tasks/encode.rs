@@ -27,6 +27,8 @@ pub(super) struct Encoded {
     pub(super) is_beyond_context: bool,
     /// Tokens that its expected answer needs with its end, if it exceeds the limit even without that.
     pub(super) tokens_needed: Option<usize>,
+    /// The same for the text in a scorer's own `column`.
+    pub(super) reference_tokens: Option<usize>,
     /// Limit of its answer, if long expected answers have raised the usual one.
     pub(super) raised_limit: Option<usize>,
     /// Whether it is a training row whose expected answer exceeds the limit, and is free text such as an essay or
@@ -75,8 +77,10 @@ impl Encoded {
         let mut task = Self { rows, class_rows, prompt, ..Self::without_tokens(item) };
         let expected_tokens = task.expected_tokens(codec).map_err(at(&task.item))?;
         // An answer that lacks only its end is right.
-        task.tokens_needed =
-            Some(expected_tokens).filter(|it| it.saturating_sub(1) > max_new_tokens);
+        let exceeds = |tokens: &usize| tokens.saturating_sub(1) > max_new_tokens;
+        task.tokens_needed = Some(expected_tokens).filter(exceeds);
+        let reference = task.item.own_reference.as_deref().map(|text| tokens_of(text, codec));
+        task.reference_tokens = reference.transpose().map_err(at(&task.item))?.filter(exceeds);
         task.raised_limit = task.limit_for_expected(max_new_tokens, context);
         task.may_stay_unjudged = task.item.is_training_row
             && task.tokens_needed.is_some()
@@ -100,6 +104,7 @@ impl Encoded {
             prompt: None,
             is_beyond_context: false,
             tokens_needed: None,
+            reference_tokens: None,
             raised_limit: None,
             may_stay_unjudged: false,
             corrections: BTreeSet::new(),
@@ -115,11 +120,7 @@ impl Encoded {
         }
         let mut lengths = Vec::new();
         for text in self.item.accepted_texts(codec.markup()) {
-            let text = text.trim();
-            // A word can have fewer tokens after a space.
-            for text in [text, &format!(" {text}")] {
-                lengths.push(codec.tokenizer().encode(text)?.len() + 1);
-            }
+            lengths.push(tokens_of(&text, codec)?);
         }
         Ok(lengths.into_iter().min().unwrap_or(0))
     }
@@ -131,7 +132,7 @@ impl Encoded {
         let own = self.tokens_needed.unwrap_or(0);
         // The rows of a prompt share one answer.
         let shared = self.item.repeat.map_or(0, |it| it.answer_tokens_max);
-        let limit = shared.max(2 * own);
+        let limit = shared.max(2 * own.max(self.reference_tokens.unwrap_or(0)));
         (limit > usual && prompt.len() + own <= context + 1).then_some(limit)
     }
 
@@ -212,6 +213,13 @@ impl Encoded {
         let answered = self.prompt.as_ref().map(|it| it.len().saturating_add(limit));
         self.longest_row().max(answered.unwrap_or(0))
     }
+}
+
+/// Returns the fewest tokens of a reply with this text, and with its end.
+fn tokens_of(text: &str, codec: &TextCodec) -> Result<usize> {
+    let (text, tokenizer) = (text.trim(), codec.tokenizer());
+    // A word can have fewer tokens after a space.
+    Ok(tokenizer.encode(text)?.len().min(tokenizer.encode(&format!(" {text}"))?.len()) + 1)
 }
 
 /// Returns a function that puts the place of `item`, if it has one, before an error.

@@ -185,7 +185,7 @@ pub(crate) struct TaskSizing<'a> {
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
     /// Rows of their file that are left out, because they are trained on.
-    pub(crate) trained_rows: Option<TrainedRows>,
+    trained_rows: Option<TrainedRows>,
     workload: Workload,
     scorers: Scorers,
     baselines: Baselines,
@@ -297,7 +297,7 @@ impl TrainingTasks {
         let marks = ScoreMarks { validation: spoiled.mark(), ..ScoreMarks::default() };
         let corrections =
             self.workload.corrections.iter().copied().chain(self.baselines.correction());
-        write_records(folder, &corrections.collect(), &marks)
+        write_records(folder, &corrections.collect(), &marks, self.trained_rows.as_ref())
     }
 
     /// Returns a warning if the scores up to a `checkpoint` were measured by other rules.
@@ -455,9 +455,11 @@ fn check_length(
     max_new_tokens: usize,
 ) -> Result<()> {
     // The right answer of a training row fits `max_length` if the row does.
-    let prompt = task.prompt.as_ref().filter(|_| !task.item.is_training_row);
+    let is_in_row = task.item.is_training_row && task.reference_tokens.is_none();
+    let prompt = task.prompt.as_ref().filter(|_| !is_in_row);
     // The decoder ends an answer at `max_length`, which must leave room for the expected one.
-    let max_new_tokens = task.raised_limit.and(task.tokens_needed).unwrap_or(max_new_tokens);
+    let needed = task.tokens_needed.max(task.reference_tokens);
+    let max_new_tokens = task.raised_limit.and(needed).unwrap_or(max_new_tokens);
     let why = match (prompt.map(|prompt| prompt.len()), task.longest_row()) {
         (Some(prompt), _) if prompt + max_new_tokens > max_length => format!(
             "a question of {prompt} tokens and an answer of {max_new_tokens} exceed `max_length` {max_length}; \

@@ -10,8 +10,10 @@ use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::image::Image;
+use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
 use fleetune_shared::labels::{Classes, LabelSet, SetFilter};
+use fleetune_shared::recipe::settings::text_score::TextScore;
 use fleetune_shared::recipe::{PromptStyle, Prompting};
 use fleetune_shared::result_check::is_json_answer;
 use regex::Regex;
@@ -112,6 +114,8 @@ pub(super) struct Item {
     pub(super) block_tokens: Option<usize>,
     /// Whether a long expected answer raises its token limit.
     pub(super) limit_follows_answer: bool,
+    /// Longest text that a scorer's own `column` asks for, if that can raise the limit too.
+    pub(super) own_reference: Option<String>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
@@ -263,16 +267,38 @@ impl Item {
         }
     }
 
+    /// Returns what `score` compares a reply with, given the `expected` one.
+    pub(super) fn references(
+        &self,
+        score: &TextScore,
+        expected: &Value,
+    ) -> Result<Option<References>, String> {
+        let mut columns = self.columns.clone();
+        columns.extend(self.expected_column.clone());
+        References::of(score, &columns, expected)
+    }
+
+    /// Returns the longest reply that one of `scores`, which have a `column`, needs for its best value.
+    pub(super) fn longest_reference(&self, scores: &[TextScore]) -> Option<String> {
+        // The check of the references refuses an unusable cell.
+        let found = scores.iter().filter_map(|it| self.references(it, &Value::Null).ok().flatten());
+        let shortest = found.filter_map(|references| match references {
+            References::Texts(texts) => texts.into_iter().min_by_key(String::len),
+            References::Labels(set) => Some(set.to_string()),
+        });
+        shortest.max_by_key(String::len).filter(|_| self.is_scored)
+    }
+
     /// Returns the identities of its prompt and its images.
     pub(super) fn ids(&self) -> Vec<PromptId> {
         let images = self.images.iter().map(|it| PromptId::of_image(&it.0));
         self.prompt_id.into_iter().chain(images).collect()
     }
 
-    /// Returns a bound of the tokens of its expected answer, for which no tokenizer is needed; 0 without one.
+    /// Returns a bound of the tokens of its expected answer and of its own reference, for which no tokenizer is needed.
     pub(super) fn answer_tokens_max(&self) -> usize {
         let bytes = match &self.expected {
-            None | Some(Expected::Pattern(_)) => return 0,
+            None | Some(Expected::Pattern(_)) => 0,
             Some(Expected::Message(it)) => match it["content"].as_str() {
                 Some(text) if it["tool_calls"].is_null() && it["reasoning_content"].is_null() => {
                     text.len()
@@ -283,7 +309,7 @@ impl Item {
             Some(Expected::AnyOf(texts)) => texts.iter().map(String::len).min().unwrap_or(0),
             Some(Expected::Set(set)) => set.to_string().len(),
         };
-        bytes + MARK_TOKENS_MAX
+        bytes.max(self.own_reference.as_ref().map_or(0, String::len)) + MARK_TOKENS_MAX
     }
 
     /// Returns the identity of its question, if other rows can share its answer. Choices make a task

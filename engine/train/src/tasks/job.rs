@@ -81,10 +81,6 @@ pub fn evaluate_with_cache(
         let result =
             report.spoiled.mark().into_iter().chain(of_rows).reduce(|a, b| format!("{a}; {b}"));
         let mut marks = ScoreMarks { result, ..ScoreMarks::default() };
-        if let Some(trained) = &report.trained_rows {
-            let path = folder.join(TrainedRows::FILE);
-            fs::write(&path, trained.record()).map_err(|error| EngineError::io(&path, error))?;
-        }
         if has_base {
             let path = folder.join(Artifact::BASE_ANSWERS);
             let base = evaluator.measure_base(
@@ -109,7 +105,7 @@ pub fn evaluate_with_cache(
                 write_metrics(&folder.join(Artifact::BASE_RESULTS), &finite.collect())?;
             }
         }
-        write_records(folder, &corrections, &marks)?;
+        write_records(folder, &corrections, &marks, report.trained_rows.as_ref())?;
         let (rows, results) = (report.rows, BTreeMap::from_iter(report.values));
         write_metrics(&folder.join(RESULTS_FILE), &results)?;
         Ok(TrainSummary {

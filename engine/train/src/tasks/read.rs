@@ -15,6 +15,7 @@ use fleetune_model::generate::TextCodec;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::text_score::TextScore;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{ModelSpec, Notice};
@@ -143,6 +144,8 @@ pub struct TaskSet {
     pub(super) trained_rows: Option<TrainedRows>,
     pub(super) defaults: EvalDefaults,
     limit_follows_answers: bool,
+    /// Comparisons with a `column` of their own, whose texts raise the limit like expected answers.
+    own_columns: Vec<TextScore>,
     pub(super) repeats: Repeats,
     /// Notes for the user about rows and columns that are not measured.
     notes: Vec<String>,
@@ -224,7 +227,13 @@ impl TaskSet {
             warnings.extend(warning);
             Ok(item)
         };
-        let mut notes = source.for_each(read, |item| {
+        let own_columns = Vec::from_iter(
+            (options.eval_scorers().iter().filter_map(|it| it.text_score()))
+                .filter(|it| options.limit_follows_answers && it.column.is_some())
+                .cloned(),
+        );
+        let mut notes = source.for_each(read, |mut item| {
+            item.own_reference = item.longest_reference(&own_columns);
             if let Some(prompt) = item.prompt_id
                 && (has_rewards || item.check_graded().is_ok())
             {
@@ -284,6 +293,7 @@ impl TaskSet {
             trained_rows,
             defaults,
             limit_follows_answers: options.limit_follows_answers,
+            own_columns,
             repeats,
             notes,
         };
@@ -370,6 +380,7 @@ impl TaskSet {
             let mut item = self.survey.restrict(item);
             item.fewshot.clone_from(&self.fewshot);
             item.limit_follows_answer = self.limit_follows_answers;
+            item.own_reference = item.longest_reference(&self.own_columns);
             item.has_corrected_examples = self.has_corrected_examples;
             item.classes = self.classes.as_ref().and_then(|classes| classes.choices_of(&item));
             take(item)

@@ -35,12 +35,7 @@ pub(super) struct ScorerReferences {
 impl ScorerReferences {
     /// Returns those of each of `scorers` that compares texts. Reads the tasks if prompts repeat.
     pub(super) fn read(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Vec<Self>> {
-        let is_open = |it: &&Scorer| {
-            tasks.defaults.suits_bleu_tokenizer
-                && it
-                    .text_score()
-                    .is_some_and(|it| it.measure == TextMeasure::Bleu { tokenize: None })
-        };
+        let is_open = |it: &&Scorer| tasks.defaults.suits_bleu_tokenizer && it.lacks_tokenizer();
         let survey = survey_of(tasks, scorers.iter().filter(is_open), markup)?;
         let empty = |it: &Scorer| {
             let mut score = it.text_score()?.clone();
@@ -91,11 +86,7 @@ impl ScorerReferences {
 
     fn in_row(&self, item: &Item) -> Result<Option<References>> {
         let expected = without_reasoning(&expected_of(item), self.markup);
-        let mut columns = item.columns.clone();
-        columns.extend(item.expected_column.clone());
-        References::of(&self.score, &columns, &expected)
-            .map_err(EngineError::input)
-            .map_err(at(item))
+        item.references(&self.score, &expected).map_err(EngineError::input).map_err(at(item))
     }
 }
 

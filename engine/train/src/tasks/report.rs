@@ -97,9 +97,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     ) -> Result<()> {
         let mut generated = answers.iter().enumerate().peekable();
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
-        for (task, Encoded { item, prompt, corrections, raised_limit, .. }) in
-            tasks.iter().enumerate()
-        {
+        for (task, encoded) in tasks.iter().enumerate() {
+            let Encoded { item, prompt, corrections, .. } = encoded;
             let is_corrected = |score: &str| corrections.iter().any(|it| it.changes(score));
             self.corrections.extend(corrections);
             self.rows += 1;
@@ -109,7 +108,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 self.count_cut_off(answer);
                 let runs = prompt.as_ref().map_or(&[][..], |prompt| prompt.image_runs());
                 let mut record = of_reply(self.rows, item, answer, runs, self.codec)?;
-                if let Some(limit) = raised_limit {
+                // The analysis takes such a row for a long answer, and so for no usual label.
+                if let Some(limit) = encoded.tokens_needed.and(encoded.raised_limit) {
                     record["token_limit"] = json!(limit);
                 }
                 if let Some(RewardScores { totals, by_name, .. }) = rewards {

@@ -197,7 +197,8 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_left_out() {
     summary.unwrap();
     assert!(watch.logged("5 of 8 validation rows also occur in the training rows"));
     let record = |run: &Scenario| String::from_utf8(run.bytes("validation_rows.json")).unwrap();
-    assert!(record(&first).contains(r#""rows":6,"split":null,"tasks":{"left_out":{"rows":2,"#));
+    assert!(record(&first).contains(r#""rows":6,"#), "{}", record(&first));
+    assert!(first.bytes("trained_rows.json").starts_with(br#"{"left_out":{"rows":2,"#));
     assert!(record(&second).contains(r#""rows":3,"#), "{}", record(&second));
     assert!(notes(&first, &tests).contains("2 of 8 evaluated rows"));
     assert!(notes(&second, &tests).contains("5 of 8 evaluated rows"));

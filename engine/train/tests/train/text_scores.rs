@@ -4,10 +4,11 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
+use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::{Device, EvalOrder};
 use fleetune_train::tasks::options::{set_encoders, set_scorers};
-use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, TaskSet};
 use serde_json::{Value, json};
 
 use crate::{Scenario, Watch, fixture};
@@ -90,6 +91,20 @@ fn bleu_is_that_of_the_corpus_and_rouge_a_mean() {
 
     let error = evaluated(&[json!("")], &[json!("chrf")]).unwrap_err().to_string();
     assert!(error.contains("scorer `chrf` has no reference"), "{error}");
+}
+
+#[test]
+fn a_long_text_in_the_column_of_a_scorer_raises_the_limit() {
+    let (folder, long) = (tempfile::tempdir().unwrap(), "No, ".repeat(90));
+    let rows = written(folder.path(), &[json!({"question": "Wet?", "answer": "No", "gold": long})]);
+    let is_long = [json!("chrf"), json!({"chrf": "gold"})].map(|scorer| {
+        let mut options = EvalOptions::default();
+        options.limit_follows_answers = true;
+        set_scorers(&mut options, ScorerList::read(vec![scorer]).unwrap());
+        let tasks = TaskSet::preview(&rows, &Prompting::default(), &options);
+        tasks.unwrap().may_expect_more_than(64)
+    });
+    assert_eq!(is_long, [false, true]);
 }
 
 #[test]

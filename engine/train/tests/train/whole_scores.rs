@@ -208,6 +208,19 @@ fn a_training_raises_the_limit_unless_a_key_or_its_edition_fixes_it() {
 }
 
 #[test]
+fn the_column_of_a_scorer_must_fit_a_training_like_an_expected_answer() {
+    let rows = lines(&[json!({"question": "Wet?", "answer": "No", "gold": "No, ".repeat(200)})]);
+    for (scorer, is_refused) in [(json!("chrf"), false), (json!({"chrf": "gold"}), true)] {
+        let keys = json!({"eval_max_new_tokens": null, "max_length": 128, "scorers": [scorer]});
+        let refusal = preflight(("tasks.jsonl", &rows), keys).err();
+        assert_eq!(
+            refusal.map(|it| it.contains("exceed `max_length`")),
+            is_refused.then_some(true)
+        );
+    }
+}
+
+#[test]
 fn a_model_and_its_base_are_scored_without_the_trained_rows() {
     let (_learned, learned) = file("rows.jsonl", &lines(&[taught("Yes")]));
     let run = learning_an_answer(&learned, &learned, json!({}));

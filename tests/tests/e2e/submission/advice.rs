@@ -117,6 +117,14 @@ fn local_commands_know_how_an_adapter_was_quantised() {
     assert!(trained != merged("c", "dequantized-4bit"));
     let eval = "eval q --base base --data rows.jsonl --max-new-tokens 2";
     says_once(&lab, eval, "quantised to nf4-dq as in the training of q");
+
+    // A recipe that cannot be read may have quantised the base.
+    let card = std::fs::read_to_string(lab.path("q/.fleetune-card.json")).unwrap();
+    std::fs::write(lab.path("q/.fleetune-card.json"), card.replace("load_in_4bit", "load_in_5bit"))
+        .unwrap();
+    let refusal = lab.run(eval).unwrap_err();
+    assert!(refusal.contains("cannot tell how the training of q stored its base"), "{refusal}");
+    lab.run(&format!("{eval} --quantization nf4-dq")).unwrap();
 }
 
 #[test]

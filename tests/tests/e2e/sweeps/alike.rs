@@ -91,3 +91,18 @@ fn equal_weights_tie_or_their_sweep_is_refused() {
     }
     assert!(0 < refused && refused < draws, "{refused} of {draws} sweeps were refused");
 }
+
+#[test]
+#[ignore = "slow"]
+fn trials_that_train_on_different_validation_rows_are_refused() {
+    let lab = Lab::new();
+    let row = |n: u32| format!("{}\n", json!({"prompt": format!("{n}?"), "completion": " Yes"}));
+    for (name, rows) in [("a", [1, 2]), ("b", [2, 3]), ("leaky", [4, 3]), ("clean", [4, 2])] {
+        lab.write(&format!("{name}.jsonl"), &rows.map(row).concat());
+    }
+    for (held_out, status, said) in [("leaky.jsonl", 1, "such rows: 2"), ("clean.jsonl", 0, "")] {
+        let sweep = json!({"parameters": {"dataset_name": ["a.jsonl", "b.jsonl"]}});
+        lab.recipe("s", &json!({"dataset_name": null, "eval_dataset": held_out, "sweep": sweep}));
+        lab.run("sweep s.yaml --dry-run", status, said);
+    }
+}

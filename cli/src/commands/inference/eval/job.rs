@@ -30,7 +30,7 @@ use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
 use crate::fleet::{Selector, follow, repeat_warnings, scratch_folder};
 use crate::output::{Output, sanitize_line};
-use crate::recipe::pinned_scorers;
+use crate::recipe::{TextReading, pinned_scorers};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
@@ -149,7 +149,11 @@ impl Eval {
         let training = Box::pin(self.choose_job_tools(&client, subject, request, output)).await?;
         let (trained, format) = subject.prompting(&client, scratch).await?;
         if request.has_plain_text(&trained)? {
-            let of_training = Box::pin(subject.text_reading(&client)).await?;
+            let of_training = if request.needs_text_of_training() {
+                Box::pin(subject.text_reading(&client)).await?
+            } else {
+                TextReading::default()
+            };
             request.read_text_like(of_training, &trained)?.iter().for_each(|it| output.notice(it));
         }
         let rows = request.fit_to_rows(&trained, |text| output.warn(&sanitize_line(text)))?;

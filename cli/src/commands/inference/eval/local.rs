@@ -77,10 +77,8 @@ impl Eval {
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&request.options), &model, first)?;
         if request.has_plain_text(&trained)? {
-            let given = request.keys.text_reading();
-            let is_open = given.sample_by.is_none() || given.block_tokens.is_none();
             let of_training = first_name
-                .filter(|_| is_open)
+                .filter(|_| request.needs_text_of_training())
                 .map(|name| text_reading_of(context, &name))
                 .transpose()?;
             let notices = request.read_text_like(of_training.unwrap_or_default(), &trained)?;
@@ -107,7 +105,7 @@ impl Eval {
         let results = results_among(named, self.model.as_deref());
         let (device, flag) = (self.device.resolve(&context.output), self.quantization);
         let run = LocalRun { model: &model, results, device, flag, fleet_form };
-        let mut storage = BaseStorage::choose(context, &run)?.like_training();
+        let mut storage = BaseStorage::like_training(context, &run)?;
         let mut order = EvalOrder {
             model,
             adapter: None,
@@ -269,15 +267,8 @@ impl Eval {
 
 /// Returns how the training behind `name` has read plain text.
 fn text_reading_of(context: &Context, name: &Path) -> Result<TextReading, Failure> {
-    let trained = TrainedBase::of_name(context, name).map_err(|failure| {
-        let name = name.display();
-        failure
-            .reworded(|why| {
-                format!("cannot tell how the training of {name} read plain text: {why}")
-            })
-            .hint("say it with --sample-by and --block-tokens")
-    });
-    Ok(trained?.text)
+    let trained = TrainedBase::of_name(context, name);
+    Ok(trained.map_err(|it| TrainedBase::without_text(&name.to_string_lossy(), it))?.text)
 }
 
 /// Loads the base of an order in place of any earlier one, whose evaluator must have been dropped.

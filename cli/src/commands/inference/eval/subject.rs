@@ -40,7 +40,8 @@ pub(super) struct NamedModel {
     /// `None` for the usual storage of its files.
     quantization: Option<Quantization>,
     may_stream: bool,
-    text: TextReading,
+    /// Way in which its training has read plain text, or why that is not known.
+    text: Result<TextReading, String>,
     /// Whether its training had tools.
     pub(super) has_tools: bool,
 }
@@ -58,16 +59,17 @@ impl Subject {
         let model = block_on_to_the_end(Box::pin(ModelForJob::find(context, name)))?;
         let spec = fleetune_model::spec_of(&model.base.path)?;
         let is_needed = storage.is_none_or(|it| it == StorageArg::AsTrained);
-        let trained = match TrainedBase::of_name(context, Path::new(name)) {
+        let (text, trained) = match TrainedBase::of_name(context, Path::new(name)) {
+            Ok(trained) => (Ok(trained.text), trained),
             Err(Failure::Error(why)) if !is_needed => {
-                TrainedBase::unknown(context, name, &why.message)
+                (Err(why.message.clone()), TrainedBase::unknown(context, name, &why.message))
             }
-            trained => trained?,
+            Err(other) => return Err(TrainedBase::without_storage(name, other)),
         };
         let asked = storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained.storage);
         let quantization =
             unless_packed(asked, has_packed_weights(&spec), |it| context.output.note(it));
-        let (name, TrainedBase { may_stream, text, tools, .. }) = (name.into(), trained);
+        let (name, TrainedBase { may_stream, tools, .. }) = (name.into(), trained);
         Ok(Self::Named(Box::new(NamedModel {
             name,
             model,
@@ -163,7 +165,10 @@ impl Subject {
     pub(super) async fn text_reading(&self, client: &Client) -> Result<TextReading, Failure> {
         match self {
             Self::Stored(weights) => Ok(TrainedBase::of_job(client, &weights.job).await?.text),
-            Self::Named(it) => Ok(it.text),
+            Self::Named(it) => it
+                .text
+                .clone()
+                .map_err(|why| TrainedBase::without_text(&it.name, Failure::new("input", why))),
         }
     }
 

@@ -22,6 +22,12 @@ use crate::recipe::TextReading;
 const ADDED_TOKENS_MAX: usize = 3;
 
 impl EvalRequest {
+    /// Returns whether the flags and the recipe leave it to the training how plain text is read.
+    pub(super) fn needs_text_of_training(&self) -> bool {
+        let given = self.keys.text_reading().over(self.text_of_recipe);
+        given.sample_by.is_none() || given.block_tokens.is_none()
+    }
+
     /// Returns whether the rows begin with plain text, for weights that were asked as `trained`.
     pub(crate) fn has_plain_text(&self, trained: &Prompting) -> Result<bool, Failure> {
         let is_text = |bytes: Option<usize>| Some(bytes.is_some());

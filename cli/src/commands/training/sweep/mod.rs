@@ -3,6 +3,7 @@
 mod added_files;
 mod added_values;
 mod best;
+mod common_rows;
 mod control;
 mod plot;
 mod progress;

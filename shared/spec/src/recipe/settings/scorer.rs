@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::encoder_score::{EncoderMeasure, EncoderScore};
 use super::reward::{Builtin, External, PythonFunction, Target};
-use super::text_score::TextScore;
+use super::text_score::{TextMeasure, TextScore};
 
 /// Function that gives a completion a number.
 #[derive(Clone, Debug, PartialEq)]
@@ -122,6 +122,12 @@ impl Scorer {
             }) => Some(score),
             _ => None,
         }
+    }
+
+    /// Returns whether it is BLEU, and names no `tokenize`.
+    #[must_use]
+    pub fn lacks_tokenizer(&self) -> bool {
+        self.text_score().is_some_and(|it| it.measure == TextMeasure::Bleu { tokenize: None })
     }
 
     /// Returns the reward model as the recipe names it, if this is one.
