@@ -13,6 +13,9 @@ pub(crate) trait AdapterSource {
     /// Returns the configuration of the base.
     fn spec(&self) -> &ModelSpec;
 
+    /// Returns the folder or the file of the base.
+    fn path(&self) -> &Path;
+
     fn initialize(&self, config: AdapterConfig, seed: u64) -> Result<Adapter>;
 
     fn load(&self, folder: &Path) -> Result<Adapter>;
@@ -32,6 +35,10 @@ pub(crate) struct LoadedBase<'a> {
 impl AdapterSource for LoadedBase<'_> {
     fn spec(&self) -> &ModelSpec {
         self.model.spec()
+    }
+
+    fn path(&self) -> &Path {
+        self.path
     }
 
     fn initialize(&self, config: AdapterConfig, seed: u64) -> Result<Adapter> {

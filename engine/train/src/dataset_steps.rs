@@ -77,13 +77,13 @@ impl<'a> DatasetSteps<'a> {
     pub(crate) fn open(
         order: &TrainOrder,
         setup: &'a Setup,
-        (sharing, filled): (PromptSharing, Option<usize>),
+        (sharing, filled, products): (PromptSharing, Option<usize>, Products),
         data: &'a Datasets,
         resumed: Option<Cursor>,
         checks_gpu: bool,
         cache: Option<Rc<ResultCache>>,
     ) -> Result<Self> {
-        let Setup { recipe, plan, products, .. } = setup;
+        let Setup { recipe, plan, .. } = setup;
         let piece = filled.or(plan.sub_batch_tokens(recipe, order.device));
         let mut batching = recipe.batching;
         if filled.is_some() {
@@ -119,7 +119,7 @@ impl<'a> DatasetSteps<'a> {
                 .set_reference(Reference::new(order, recipe, rows, Products::Float), cache.clone());
         }
         let mut objective_runner = ObjectiveRunner::new(&recipe.objective, &data.train)?;
-        let reference = Reference::new(order, recipe, &data.train, *products);
+        let reference = Reference::new(order, recipe, &data.train, products);
         objective_runner.set_reference(reference, cache.clone());
         Ok(Self {
             recipe,

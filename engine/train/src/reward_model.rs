@@ -15,7 +15,7 @@ use fleetune_shared::{Recipe, RewardInput};
 use crate::adapter_source::{AdapterSource, LoadedBase};
 use crate::scoring::scored_row;
 use crate::step_source::Halt;
-use crate::{EngineError, Observer, Result};
+use crate::{EngineError, Observer, Result, stored};
 
 /// transformers' name of the layer that replaces the head in a reward model.
 pub(crate) const SCORE: &str = "score";
@@ -46,7 +46,7 @@ impl RewardModel {
     /// Loads the reward model in `folder` beside `model`, which was loaded from `base`.
     pub(crate) fn load(model: &Model, folder: &Path, base: &Path, recipe: &Recipe) -> Result<Self> {
         let Some(config) = WholeRewardModel::read(folder)? else {
-            return Ok(Self::Adapter(Box::new(reward_model(model, folder, base)?)));
+            return Ok(Self::Adapter(Box::new(reward_model(model, folder, base, recipe)?)));
         };
         Ok(Self::Whole(Box::new(Whole {
             texts: own_texts(folder, &config, recipe)?,
@@ -115,8 +115,13 @@ pub(crate) fn own_texts(
 }
 
 /// Loads the adapter in `folder`, which `task: reward` trained on the model at `base`.
-pub(crate) fn reward_model(model: &Model, folder: &Path, base: &Path) -> Result<AdapterSlot> {
-    let (adapter, score) = scoring_adapter(&LoadedBase { model, path: base }, folder)?;
+pub(crate) fn reward_model(
+    model: &Model,
+    folder: &Path,
+    base: &Path,
+    recipe: &Recipe,
+) -> Result<AdapterSlot> {
+    let (adapter, score) = scoring_adapter(&LoadedBase { model, path: base }, folder, recipe)?;
     AdapterSlot::new(model, adapter)?.with_score(model, Some(score), 0)
 }
 
@@ -144,6 +149,7 @@ pub(crate) fn check_folders(folders: &[PathBuf], online: &Online) -> Result<()> 
 pub(crate) fn scoring_adapter(
     base: &dyn AdapterSource,
     folder: &Path,
+    recipe: &Recipe,
 ) -> Result<(Adapter, Tensor)> {
     let refuse = |why: &str| {
         Err(EngineError::input(format!(
@@ -153,7 +159,9 @@ pub(crate) fn scoring_adapter(
     };
     let mut adapter = base.load(folder)?;
     let Some(score) = adapter.take_score() else { return refuse("it has no `score` layer") };
-    if let Some(mismatch) = base.base_mismatch(&adapter)? {
+    if let Some(mismatch) = base.base_mismatch(&adapter)?
+        && !stored::takes_reward_adapter(recipe, &adapter, base.path())?
+    {
         return refuse(&mismatch);
     }
     let fitted = base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit(base.spec()));

@@ -1,5 +1,9 @@
 //! Resuming from checkpoints of the releases. A run ends by the rules that it began with.
 
+use std::path::Path;
+
+use fleetune_model::ModelFingerprint;
+use fleetune_model::adapter::Adapter;
 use fleetune_shared::{BlobHash, FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;
 
@@ -23,6 +27,21 @@ pub(crate) fn recipe(
                    alphabetical order of `rank_pattern` and `alpha_pattern` applies, as it did then";
     observer.event(TrainerEvent::Log { message: message.into() });
     Recipe::try_from(file).map_err(|error| EngineError::input(error.to_string()))
+}
+
+/// Returns whether `recipe` takes a reward `adapter` that was not trained on the model at `base`. Releases
+/// up to 0.8.0 took a fine-tune in another type for the same base, and checked no adapter without a fingerprint.
+pub(crate) fn takes_reward_adapter(
+    recipe: &Recipe,
+    adapter: &Adapter,
+    base: &Path,
+) -> Result<bool> {
+    if !recipe.keys().edition().allows_other_base() {
+        return Ok(false);
+    }
+    let Some(own) = adapter.base() else { return Ok(true) };
+    let found = ModelFingerprint::of(base)?;
+    Ok(own.is_identical(&found) || own.is_related_in_other_type(&found))
 }
 
 /// Sorts `now` if that gives `then`. Returns whether the order changed.

@@ -182,7 +182,8 @@ fn training_continues_on_twins_with_the_loss_of_the_cpu() {
     let job = Job::wide([1, 8], &json!({"dtype": "bfloat16", "load_in_4bit": true}));
     let kernels = ["transfer", "gemm_nt_four_bit", "dequantize", "gemm_nt", "flash_64"];
     job.assert_loss_of_cpu(job.loss_without(&kernels));
-    let job = Job::hybrid([16, 64], &json!({"dtype": "bfloat16"}));
+    let job =
+        Job::hybrid([16, 64], &json!({"dtype": "bfloat16", "allow_imprecise_gradient": true}));
     job.assert_loss_of_cpu(job.loss_without(&["grouped_bf16"]));
 }
 

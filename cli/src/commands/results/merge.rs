@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
 use fleetune_convert::merge::rounding::MergeRounding;
 use fleetune_convert::merge::rounding::MergedChange;
-use fleetune_convert::merge::run::merge_with_rounding;
+use fleetune_convert::merge::run::{merge_with_rounding, require_towers};
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::{
@@ -169,6 +169,7 @@ fn run_locally(
     rounding: Option<MergeRounding>,
 ) -> Result<(), Failure> {
     let folder = overwrite.folder(&order.out, [&order.model, &order.adapter])?;
+    require_towers(&order)?;
     // The adapter's recipe and scores say nothing of another base.
     let adapter = match order.other_base {
         true => Ok(ModelCard::default()),

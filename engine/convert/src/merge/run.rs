@@ -41,7 +41,6 @@ pub fn merge_with_rounding(
     }
     if !order.other_base {
         adapter::require_own_base(adapter.base_mismatch(&order.model)?)?;
-        towers.require_all()?;
     }
     let mut log = |message| observer.event(TrainerEvent::Log { message });
     head_warning(&order.model, base.spec())?.map(&mut log);
@@ -93,6 +92,19 @@ pub fn merge_with_rounding(
     })?;
     observer.event(TrainerEvent::Finished { summary: summary.clone() });
     Ok((summary, merged))
+}
+
+/// Refuses a base that a user has named, if it lacks tensors of the adapter's towers. A job needs no such
+/// check: it has the base on which its adapter runs, so the merge computes the same without them.
+///
+/// # Errors
+/// [`EngineError::input`] with the remedies, unless the order allows another base.
+pub fn require_towers(order: &MergeOrder) -> Result<()> {
+    if order.other_base {
+        return Ok(());
+    }
+    let base = WeightFiles::open(&order.model)?;
+    TowerChanges::of(&adapter::load(&order.adapter)?, &base)?.require_all()
 }
 
 fn origin_of(order: &MergeOrder) -> Result<Origin> {

@@ -72,8 +72,7 @@ impl TowerChanges {
     pub(super) fn require_all(&self) -> Result<()> {
         self.describe_left_out().map_or(Ok(()), |why| {
             Err(EngineError::input(format!(
-                "{why}; name the whole base with --base, or merge locally without them \
-                 (--allow-other-base)"
+                "{why}; name the whole base with --base, or leave them out with --allow-other-base"
             )))
         })
     }

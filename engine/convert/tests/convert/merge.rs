@@ -270,6 +270,8 @@ fn an_adapter_knows_its_base_in_every_form_and_no_other() {
         halved.values_mut().for_each(|it| *it = it.to_dtype(DType::F16).unwrap());
         candle_core::safetensors::save(&halved, &file).unwrap();
         assert_eq!(adapter.base_mismatch(&moved).unwrap().is_some(), is_other, "{factor}");
+        let found = ModelFingerprint::of(&moved).unwrap();
+        assert!(adapter.base().unwrap().is_related_in_other_type(&found), "{factor}");
     }
 
     let trained = at("adapter");

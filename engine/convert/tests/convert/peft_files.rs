@@ -7,6 +7,7 @@ use std::path::Path;
 
 use candle_core::{Device, Tensor, safetensors};
 use fleetune_convert::export::{FileType, export_adapter};
+use fleetune_convert::merge::run::require_towers;
 use fleetune_convert::merge::{Combination, CombineMethod, MajoritySign, merge};
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
@@ -147,17 +148,19 @@ fn a_base_without_the_tower_of_an_adapter_is_refused_unless_allowed() {
     let (base, name) = (model("qwen3_5"), "model.visual.merger.linear_fc9.weight");
     let keys = json!({"modules_to_save": ["merger.linear_fc9"]});
     let trained = lora(base.path(), &keys, &[(name, wave(&[16, 16]))]);
-    let refused = merged(base.path(), trained.path()).unwrap_err().to_string();
-    assert!(refused.contains("that no tower of this base has"), "{refused}");
-
     let out = tempdir().unwrap();
     let order = MergeOrder {
         model: base.path().into(),
         adapter: trained.path().into(),
         out: out.path().into(),
         onto: MergeOnto::AsStored,
-        other_base: true,
+        other_base: false,
     };
+    let refused = require_towers(&order).unwrap_err().to_string();
+    assert!(refused.contains("that no tower of this base has"), "{refused}");
+    require_towers(&MergeOrder { other_base: true, ..order.clone() }).unwrap();
+
+    // A job merges without that check.
     merge(&order, &mut SilentObserver).unwrap();
     assert!(!weights(out.path()).contains_key(name));
 }

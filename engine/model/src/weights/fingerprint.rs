@@ -116,6 +116,14 @@ impl ModelFingerprint {
             || !other.may_be_rescaled && self.has_copy(other.dtype.as_deref(), &other.sample)
     }
 
+    /// Returns whether `other` has another type, and is this model or a fine-tune of it.
+    #[must_use]
+    pub fn is_related_in_other_type(&self, other: &Self) -> bool {
+        (self.dtype.is_none() || self.dtype != other.dtype)
+            && !other.may_be_rescaled
+            && self.has_copy(None, &other.sample)
+    }
+
     /// Returns whether `sample` is of this model after a conversion to `dtype`.
     fn has_copy(&self, dtype: Option<&str>, sample: &[f32]) -> bool {
         if self.may_be_rescaled || self.sample.len() != sample.len() {

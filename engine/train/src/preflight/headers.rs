@@ -101,7 +101,7 @@ impl Base<'_> {
         folders.iter().try_for_each(|folder| {
             let Some(whole) = WholeRewardModel::read(folder)? else {
                 return self.check_precision(
-                    &reward_model::scoring_adapter(self, folder)?.0,
+                    &reward_model::scoring_adapter(self, folder, recipe)?.0,
                     how,
                     false,
                 );
@@ -119,6 +119,10 @@ impl Base<'_> {
 impl AdapterSource for Base<'_> {
     fn spec(&self) -> &ModelSpec {
         &self.spec
+    }
+
+    fn path(&self) -> &Path {
+        self.path
     }
 
     fn initialize(&self, config: AdapterConfig, _: u64) -> Result<Adapter> {

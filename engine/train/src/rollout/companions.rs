@@ -52,7 +52,9 @@ impl Companions {
         let rewards: Vec<_> = folders.iter().map(|it| load(it)).collect::<Result<_>>()?;
         let adapter = rewards.iter().position(|it| matches!(it, RewardModel::Adapter(_)));
         let mut value = match (&online.algorithm, adapter.map(|at| &folders[at])) {
-            (Algorithm::Ppo(_), Some(folder)) => Some(reward_model(model, folder, &order.model)?),
+            (Algorithm::Ppo(_), Some(folder)) => {
+                Some(reward_model(model, folder, &order.model, &setup.recipe)?)
+            }
             (Algorithm::Ppo(_), None) => Some(new_value_model(model, setup)?),
             _ => None,
         };

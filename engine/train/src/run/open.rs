@@ -52,13 +52,21 @@ pub(super) fn open<'a>(
     let checks_gpu = trial_pass::checks_gpu(&model);
     let cache =
         cached_results::open(order, setup, &model, known, folder.is_none(), observer).map(Rc::new);
+    // It decides the products, which the reference of a preference must share with its policy.
+    let Findings { metrics: first_metrics, leaves_int8, refusal } =
+        check_precision(order, setup, start, &mut model, observer)?;
+    let products = if leaves_int8 { Products::Float } else { setup.products };
+    if leaves_int8 {
+        model.set_training_products(products);
+        (inputs.int8_products, inputs.has_left_int8) = (false, true);
+    }
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
             inputs.shared_prompts =
                 prompt_sharing::record(start.earlier_inputs(), setup, &model, order.device);
             let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
             let filled = filled_passes::tokens(&inputs, setup, &model, order.device);
-            let passes = (sharing, filled);
+            let passes = (sharing, filled, products);
             let resumed = folder.map(|_| state.cursor);
             let cache = cache.clone();
             Box::new(DatasetSteps::open(order, setup, passes, rows, resumed, checks_gpu, cache)?)
@@ -82,13 +90,6 @@ pub(super) fn open<'a>(
         let used = source.use_initial_weights(&mut model, steps, observer);
         used.map_err(|halt| halt.into_error(state.step))?;
         start.restore_weights(setup, &mut model)?;
-    }
-    // The optimizer's states do not exist yet, and leave their memory to it.
-    let Findings { metrics: first_metrics, leaves_int8, refusal } =
-        check_precision(order, setup, start, &mut model, observer)?;
-    if leaves_int8 {
-        model.set_training_products(Products::Float);
-        (inputs.int8_products, inputs.has_left_int8) = (false, true);
     }
     let mut trainables = source.trainables();
     trainables.splice(0..0, model.trainables_mut());

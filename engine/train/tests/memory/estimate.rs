@@ -286,6 +286,8 @@ fn run(
          max_steps: 1\nsave_steps: 0\n{auto}{keys}"
     );
     let mut file = RecipeKeys::read(&text).unwrap();
+    // Random weights amplify any rounding.
+    file.allow_imprecise_gradient = Some(true);
     if file.task.unwrap_or_default().is_online() {
         file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion_ids | sum"})]);
     }

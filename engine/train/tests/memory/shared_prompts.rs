@@ -59,6 +59,7 @@ fn assert_within_estimate(write_model: impl Fn(&Path), dtype: &str, checkpointin
         "per_device_train_batch_size": 2, "per_device_eval_batch_size": 2,
         "gradient_accumulation_steps": ROWS / 2, "max_length": PROMPT + 4, "max_steps": 1,
         "save_steps": 0, "dtype": dtype, "gradient_checkpointing": checkpointing,
+        "allow_imprecise_gradient": true,
     });
     let mut order = TrainOrder {
         recipe: Recipe::read(&keys.to_string()).unwrap(),

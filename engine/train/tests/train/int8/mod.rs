@@ -44,6 +44,18 @@ fn tiny(start: Option<&str>, keys: Value) -> Scenario {
     scenario
 }
 
+/// Writes a tiny Llama with a huge channel that no weight reads. It changes nothing in floats, and drowns
+/// all others in INT8.
+fn spoiled_by_int8(folder: &Path) {
+    changed_llama(folder, |name, values| {
+        if name.contains("post_attention_layernorm") {
+            values[0] = 1e4;
+        } else if name.contains("gate_proj") || name.contains("up_proj") {
+            values.iter_mut().step_by(64).for_each(|value| *value = 0.0);
+        }
+    });
+}
+
 /// Writes tiny Llama into `folder`, after `change` has seen the name and the values of each tensor.
 fn changed_llama(folder: &Path, change: impl Fn(&str, &mut [f32])) {
     let from = fixture("models/tiny-llama");

@@ -5,7 +5,7 @@ use std::path::Path;
 use fleetune_shared::result_check::INT8_GRADIENT_ERROR;
 use serde_json::json;
 
-use super::{changed_llama, keys, tiny};
+use super::{keys, spoiled_by_int8, tiny};
 use crate::{Watch, fixture, offloading};
 
 const FALLBACK: &str = "the run goes on in floats";
@@ -46,15 +46,8 @@ fn only_runs_in_int8_report_its_error_whatever_the_cache_holds() {
 
 #[test]
 fn a_run_whose_gradient_int8_spoils_goes_on_in_floats_also_after_a_resume() {
-    // A huge channel that no weight reads changes nothing in floats, and drowns all others in INT8.
     let model = tempfile::tempdir().unwrap();
-    changed_llama(model.path(), |name, values| {
-        if name.contains("post_attention_layernorm") {
-            values[0] = 1e4;
-        } else if name.contains("gate_proj") || name.contains("up_proj") {
-            values.iter_mut().step_by(64).for_each(|value| *value = 0.0);
-        }
-    });
+    spoiled_by_int8(model.path());
     let begin = |int8: bool, allows: bool| {
         let more = json!({"max_steps": 2, "save_steps": 1, "allow_imprecise_gradient": allows});
         let mut scenario = tiny(None, keys(int8, &more));

@@ -5,7 +5,7 @@ use std::f64::consts::LN_2;
 use fleetune_shared::{Device, StepMetrics};
 use serde_json::{Value, json};
 
-use super::{IN_USE, keys, suits_device, without_learning};
+use super::{IN_USE, keys, spoiled_by_int8, suits_device, without_learning};
 use crate::full_size::with;
 use crate::gpus::behind_stand_in;
 use crate::preference::preferences;
@@ -46,6 +46,18 @@ fn assert_begins_at(loss: f64, start: Option<&str>, more: &Value) {
 #[test]
 fn dpo_begins_at_the_logarithm_of_two() {
     assert_begins_at(LN_2, None, &json!({}));
+}
+
+#[test]
+fn the_reference_leaves_int8_with_its_policy() {
+    let model = tempfile::tempdir().unwrap();
+    spoiled_by_int8(model.path());
+    let mut scenario = unchanged(true, &json!({}));
+    scenario.order.model = model.path().into();
+    let (summary, watch) = scenario.run();
+    summary.unwrap();
+    assert!(watch.logged("the run goes on in floats"));
+    assert_no_reward(watch.steps()[0], LN_2, &json!("floats"));
 }
 
 #[test]

@@ -89,6 +89,8 @@ fn draw(dice: &mut Dice, models: &[PathBuf], earlier: &[Earlier]) -> Value {
         "task": task, "model_name_or_path": model, "dataset_name": rows,
         // An outline has no fingerprint, so only the trainer could tell another base.
         "allow_other_base": start.is_some().then_some(true),
+        // Nor can a preflight measure a gradient.
+        "allow_imprecise_gradient": true,
         "per_device_train_batch_size": 2, "init_adapter": start.map(|it| it.result),
     });
     if layouts[0] == "ids" {
