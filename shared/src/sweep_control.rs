@@ -95,10 +95,11 @@ impl TrialGap {
 
 impl TrialLosses {
     /// Decides how many trials are lost, from the gap of each. A sweep with any is no success.
-    /// Proposes `job resume` only for a job that `has_checkpoint`.
+    /// Proposes `job resume` only for a job that `has_checkpoint`. `name` means the sweep in a command.
     #[must_use]
     pub fn with_checkpoints(
         sweep: &SweepView,
+        name: &str,
         gaps: &[Option<TrialGap>],
         has_checkpoint: impl Fn(JobId) -> bool,
     ) -> Self {
@@ -124,7 +125,7 @@ impl TrialLosses {
         if !is_due || lost == 0 {
             return Self::default();
         }
-        let (name, asked) = (&sweep.name, sweep.trials_max);
+        let asked = sweep.trials_max;
         let what = if is_grid { "combinations" } else { "trials" };
         let which = if reasons.iter().all(|it| *it == reasons[0]) { "" } else { "the first: " };
         let why = reasons[0].lines().next().unwrap_or_default();

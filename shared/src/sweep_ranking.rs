@@ -9,6 +9,16 @@ use crate::sweep::{RungResult, TrialView};
 use crate::sweep_view::{SweepSummary, final_result};
 use crate::{JobId, SweepView};
 
+/// Start of the note of a sweep that has ended without a winner, because its trials are not comparable.
+/// Logs store it, so its words must stay.
+pub const UNLIKE_ROWS: &str = "its trials were validated on different rows, so none is the best";
+
+/// Returns whether a sweep with this note may have a winner.
+#[must_use]
+pub fn is_comparable(note: Option<&str>) -> bool {
+    note.is_none_or(|it| !it.starts_with(UNLIKE_ROWS))
+}
+
 /// Trial that can be the best of its sweep.
 #[derive(Clone, Copy, Debug)]
 pub struct Contender {
@@ -29,12 +39,14 @@ pub struct Standings {
     pub seeds: Option<usize>,
     /// Whether small or large values are better.
     pub goal: SweepGoal,
+    /// Whether the results measure the same thing. Otherwise none contends.
+    pub is_comparable: bool,
 }
 
 impl Standings {
     pub(crate) fn of(sweep: &SweepView, seeds: Option<usize>) -> Self {
         let results = sweep.trials.iter().map(|trial| final_result(sweep, trial)).collect();
-        Self { results, seeds, goal: sweep.goal }
+        Self { results, seeds, goal: sweep.goal, is_comparable: sweep.is_comparable() }
     }
 
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
@@ -47,6 +59,9 @@ impl Standings {
     /// Returns the complete trials or groups, best first. Of equal ones, the earlier is ahead.
     #[must_use]
     pub fn contenders(&self) -> Vec<Contender> {
+        if !self.is_comparable {
+            return Vec::new();
+        }
         if self.seeds.is_some() {
             let groups = self.groups().into_iter().filter(|it| it.is_complete);
             return groups
@@ -78,6 +93,12 @@ pub fn single_trials(sweep: &SweepView) -> Vec<usize> {
 }
 
 impl SweepView {
+    /// Returns whether it may have a winner.
+    #[must_use]
+    pub fn is_comparable(&self) -> bool {
+        is_comparable(self.note.as_deref())
+    }
+
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
     #[must_use]
     pub fn seed_groups(&self) -> Vec<TrialGroup> {

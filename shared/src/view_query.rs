@@ -106,6 +106,19 @@ pub struct FoundName {
     pub earlier: Option<String>,
 }
 
+impl FoundName {
+    /// End of a name that means the group which is stored under the rest of it.
+    pub const FIRST: &str = ":first";
+
+    /// Returns the name that means the group which is `stored` under a name. `meant` is the group that
+    /// the stored name alone means.
+    #[must_use]
+    pub fn lasting(stored: &str, meant: Option<&str>) -> String {
+        let end = if meant.is_none_or(|it| it == stored) { "" } else { Self::FIRST };
+        format!("{stored}{end}")
+    }
+}
+
 /// Request for the caller's last job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastQuery {

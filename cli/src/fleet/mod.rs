@@ -58,7 +58,7 @@ pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use long_phases::LongPhases;
 pub(crate) use makers::{checkpoint_maker_of, maker_of, merges_of};
 pub(crate) use preflight::PREFLIGHT;
-pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored};
+pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored, require_comparable};
 pub(crate) use pulled_folder::{
     CARD_RECORD, PULL_RECORD, PullRecord, PulledFolder, companion_files, hash_of, if_present,
 };
@@ -69,7 +69,9 @@ pub(crate) use selector::Selector;
 pub(crate) use submission::{
     FurtherStages, Started, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
-pub(crate) use sweep_name::{pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name};
+pub(crate) use sweep_name::{
+    lasting_sweep_name, pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name,
+};
 pub(crate) use user::{fleet_user, is_foreign};
 
 pub(crate) use fleetune_loopback::own_user;

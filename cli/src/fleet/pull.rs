@@ -8,7 +8,7 @@ use fleetune_shared::{Artifact, ArtifactFile, SweepView};
 
 use super::folders::scratch_folder;
 use crate::Failure;
-use crate::output::{Output, Progress, SweepTable};
+use crate::output::{Output, Progress, SweepTable, sanitize_line};
 
 fn not_found(sweep: &str, message: String) -> Failure {
     Failure::new("not_found", message)
@@ -26,6 +26,12 @@ pub(crate) async fn no_complete_trial(client: &Client, sweep: &SweepView, noun: 
     advice.into_iter().fold(failure, Failure::hint)
 }
 
+/// Refuses a sweep that has no winner, because its trials are not comparable.
+pub(crate) fn require_comparable(sweep: &SweepView) -> Result<(), Failure> {
+    let Some(note) = sweep.note.as_ref().filter(|_| !sweep.is_comparable()) else { return Ok(()) };
+    Err(Failure::new("refused", sanitize_line(&format!("sweep `{}`: {note}", sweep.name))))
+}
+
 /// Returns the job of a sweep's best trial so far.
 pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {
     let name = &sweep.name;
@@ -38,6 +44,7 @@ pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobVi
         let hint = "name a trial that is shared with you by its job number";
         return Err(Failure::new("denied", message).hint(hint));
     }
+    require_comparable(sweep)?;
     let Some(best) = sweep.best().and_then(|best| best.job) else {
         return Err(Box::pin(no_complete_trial(client, sweep, sweep.ranked_noun())).await);
     };

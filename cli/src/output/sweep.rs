@@ -255,7 +255,8 @@ impl SweepTable {
         }
         lines.extend(self.progress());
         if let Some(note) = &self.sweep.note {
-            lines.push(format!("ended early: {}", sanitize_line(note)));
+            let label = if self.sweep.is_comparable() { "ended early" } else { "no winner" };
+            lines.push(format!("{label}: {}", sanitize_line(note)));
         }
         let metric = match self.sweep.mean_over_seeds {
             Some(seeds) => format!("the mean of {} over all {seeds} seeds", sanitize_line(metric)),

@@ -7,7 +7,7 @@ use fleetune_shared::view_query::{GroupKind, Importances};
 
 use super::stored_sweep::phase_of;
 use crate::Failure;
-use crate::fleet::{Awaited, POLL_INTERVAL, wait};
+use crate::fleet::{Awaited, POLL_INTERVAL, lasting_sweep_name, wait};
 use crate::output::{Output, sanitize_line};
 
 /// Stops a sweep or a pipeline, and waits until it has ended.
@@ -37,8 +37,9 @@ async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> R
     let pipeline = client.pipeline(name).await?;
     for sweep in pipeline.stages.iter().filter_map(|stage| stage.sweep.as_deref()) {
         if !phase_of(client, sweep).await?.is_final() {
+            let typed = lasting_sweep_name(client, sweep).await?;
             output.note(&sanitize_line(&format!(
-                "sweep `{sweep}` runs again on its own; `fleetune sweep stop {sweep}` ends the sweep"
+                "sweep `{sweep}` runs again on its own; `fleetune sweep stop {typed}` ends the sweep"
             )));
         }
     }

@@ -81,6 +81,8 @@ type Column<'a, S> = BTreeMap<&'a S, &'a Conditions>;
 pub(crate) struct Unlike {
     /// Names of the columns, by the cause and by whether that is certain.
     columns: BTreeMap<(String, bool), BTreeSet<String>>,
+    /// Names of those that give no order.
+    unranked: BTreeSet<String>,
 }
 
 impl Unlike {
@@ -96,14 +98,17 @@ impl Unlike {
             let cause = format!("{} ({})", subject(&difference, values), sets_of(&difference, ids));
             // Other keys nearly always choose other rows.
             let is_certain = difference.is_exact || difference.aspect == Aspect::Rows;
+            // Only a setting that is an object, such as a recipe, mostly differs without an effect.
+            if is_certain || !matches!(difference.aspect, Aspect::Setting(_)) {
+                self.unranked.insert(name.to_owned());
+            }
             self.columns.entry((cause, is_certain)).or_default().insert(name.to_owned());
         }
     }
 
     /// Iterates over the columns that give no order.
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
-        let certain = self.columns.iter().filter(|((_, is_certain), _)| *is_certain);
-        certain.flat_map(|(_, names)| names).cloned()
+        self.unranked.iter().cloned()
     }
 
     /// Returns a warning for each cause. `noun` says what differs, such as "evaluations".

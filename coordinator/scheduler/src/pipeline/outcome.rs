@@ -2,6 +2,7 @@
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::stop_reason::cut_short_message;
+use fleetune_shared::sweep_ranking::is_comparable;
 use fleetune_shared::{JobId, StagePhase, SweepPhase};
 
 use crate::state::{Job, Phase, RegisterEnd, Stage, State};
@@ -43,6 +44,9 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
                     (StagePhase::Failed, None, Some(format!("its sweep was {end}")))
                 }
                 Some(job) => of_job(job, *reused),
+                None if !is_comparable(found.note.as_deref()) => {
+                    (StagePhase::Failed, None, found.note.clone())
+                }
                 None if !found.spec.recipe.averaged_seeds().is_empty() => {
                     let why = "no group of seeds of its sweep is complete";
                     (StagePhase::Failed, None, Some(why.into()))

@@ -8,9 +8,6 @@ use fleetune_shared::{StageSpec, StageWork};
 
 use super::State;
 
-/// End of a name that means the group which is stored under the rest of it.
-const FIRST: &str = ":first";
-
 impl State {
     /// Returns the group that `user` means by a name.
     pub(crate) fn named_group(
@@ -21,7 +18,7 @@ impl State {
     ) -> Option<FoundName> {
         let all = self.submissions(kind, name, user);
         let Some(newest) = all.first() else {
-            let first = name.strip_suffix(FIRST)?;
+            let first = name.strip_suffix(FoundName::FIRST)?;
             self.groups(kind).origin(first)?;
             return Some(FoundName { name: first.to_owned(), earlier: None });
         };
@@ -31,8 +28,7 @@ impl State {
 
     /// Returns the name by which `user` means the group that is `stored` under a name.
     pub(crate) fn lasting_name(&self, kind: GroupKind, stored: &str, user: Option<&str>) -> String {
-        let is_newest = self.submissions(kind, stored, user).first() == Some(&stored);
-        if is_newest { stored.to_owned() } else { format!("{stored}{FIRST}") }
+        FoundName::lasting(stored, self.submissions(kind, stored, user).first().copied())
     }
 
     /// Returns the groups that were submitted under a name, newest first. They are those of `user`, or

@@ -8,7 +8,7 @@ use fleetune_shared::sweep_control::{TrialGap, TrialLosses};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, SweepPhase, SweepView, TrialView};
 
-use super::hints::{has_checkpoint, when_changeable};
+use super::hints::{has_checkpoint, name_in_command, when_changeable};
 use super::limits::spent;
 use super::search::Search;
 use super::{display_values, trial_job, view};
@@ -94,7 +94,8 @@ fn losses_by(state: &State, view: &SweepView, gaps: &[Option<TrialGap>]) -> Tria
     if state.is_stopped_sweep(&view.name) {
         return TrialLosses { repeats, ..TrialLosses::default() };
     }
-    let losses = TrialLosses::with_checkpoints(view, gaps, |job| has_checkpoint(state, job));
+    let name = name_in_command(state, &view.name);
+    let losses = TrialLosses::with_checkpoints(view, &name, gaps, |job| has_checkpoint(state, job));
     let message = losses.message.map(|text| text + &when_changeable(state, &view.name));
     TrialLosses { message, repeats, ..losses }
 }

@@ -13,6 +13,7 @@ use super::search::Search;
 use super::stopped::results_for_pruning;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
+use super::unlike_rows::final_note;
 use crate::same_result::resuming;
 use crate::state::{
     Agent, Command, Job, ResourceRequest, Room, State, Sweep, SweepTrial, TrialRung, TrialStart,
@@ -41,7 +42,9 @@ pub(crate) fn startable_trials(
 
 fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u64) -> Vec<Command> {
     let name = || sweep.spec.name.clone();
-    let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
+    let end = |early| {
+        vec![Command::EndSweep { sweep: name(), note: final_note(state, sweep, early), now_ms }]
+    };
     if state.is_stopped_sweep(&sweep.spec.name) {
         return if state.unended_trials(sweep).is_empty() { end(None) } else { Vec::new() };
     }

@@ -7,6 +7,7 @@ use fleetune_shared::{SweepPhase, SweepSpec};
 use super::alike::check_spec;
 use super::coverage::{Difference, Searched};
 use super::growth::may_grow;
+use super::hints::name_in_command;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
@@ -87,7 +88,7 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
         0 if search.grid_size().is_some() => Err(format!(
             "it already covers all combinations of its values; \
              `fleetune sweep extend {} --set KEY=VALUE` adds a value",
-            sweep.spec.name
+            name_in_command(state, &sweep.spec.name)
         )),
         0 => never("it already covers all combinations of its values"),
         left if left < trials => Err(format!("its values allow only {left} more")),

@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{RecipeKeys, SweepValues};
 use fleetune_shared::sweep_view::{EdgeSide, SweepEdge};
 
 use super::edge::{Edge, VALUES_MIN, edges};
-use super::hints::when_changeable;
+use super::hints::{name_in_command, when_changeable};
 use super::search::Search;
 use crate::state::{Job, State, Sweep, SweepTrial, Values};
 
@@ -54,6 +54,7 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
         return Vec::new();
     }
     let when = when_changeable(state, &sweep.spec.name);
+    let name = name_in_command(state, &sweep.spec.name);
     let describe = |Edge { key, side, beyond, has_won }: Edge| {
         let next = beyond[&key].clone();
         let finding = match side {
@@ -63,10 +64,9 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
         };
         // A sweep that ended early cannot be extended.
         let remedy = if grows(search, &key) && sweep.note.is_none() {
-            let (name, trials) = (&sweep.spec.name, 3 * search.seeds.group_size());
+            let trials = 3 * search.seeds.group_size();
             format!("`fleetune sweep extend {name} --trials {trials}` searches further{when}")
         } else if search.grid_size().is_some() && sweep.note.is_none() {
-            let name = &sweep.spec.name;
             format!("`fleetune sweep extend {name} --set {key}={next}` searches further{when}")
         } else {
             format!("extend `sweep.parameters.{key}` to {next} in a new sweep")

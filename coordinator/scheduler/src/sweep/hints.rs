@@ -1,6 +1,7 @@
 //! Conditions of the commands that the warnings of a sweep propose.
 
 use fleetune_shared::JobId;
+use fleetune_shared::view_query::GroupKind;
 
 use crate::state::{Job, State};
 
@@ -13,4 +14,10 @@ pub(super) fn has_checkpoint(state: &State, job: JobId) -> bool {
 pub(super) fn when_changeable(state: &State, sweep: &str) -> String {
     let pipeline = state.sweep(sweep).and_then(|it| state.pipeline_that_uses(it));
     pipeline.map_or_else(String::new, |it| format!(" after the end of pipeline `{}`", it.spec.name))
+}
+
+/// Returns the name by which its owner means the sweep that is `stored` under a name, and no later one.
+pub(super) fn name_in_command(state: &State, stored: &str) -> String {
+    let owner = state.sweep(stored).map(|it| it.spec.user.as_str());
+    state.lasting_name(GroupKind::Sweep, stored, owner)
 }

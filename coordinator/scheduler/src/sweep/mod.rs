@@ -46,6 +46,7 @@ pub mod to_check;
 pub mod tpe;
 mod trial_job;
 pub mod trials;
+mod unlike_rows;
 pub(crate) mod upcoming;
 pub mod view;
 

@@ -23,8 +23,8 @@ use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::{
-    Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings, scratch_folder,
-    sweep_name, warn_of_incomparable,
+    Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings,
+    require_comparable, scratch_folder, sweep_name, warn_of_incomparable,
 };
 use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line, to_json};
 use crate::recipe::TrainedBase;
@@ -233,6 +233,7 @@ async fn chosen_trials(
     let mut ranked = sweep.ranked();
     let mut noun = "trial";
     if best.is_some() {
+        require_comparable(sweep)?;
         for group in sweep.seed_groups().into_iter().filter(|group| !group.is_complete) {
             ranked.retain(|index| !group.trials.contains(index));
         }

@@ -8,6 +8,7 @@ use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
 use crate::Failure;
+use crate::fleet::lasting_sweep_name;
 use crate::output::{Output, numbered_jobs, sanitize_line};
 
 /// Phases of the jobs that have not ended.
@@ -28,6 +29,8 @@ pub(super) struct Filter {
 /// Unfinished sweep.
 struct OpenSweep {
     name: String,
+    /// Name that means it in a command.
+    typed: String,
     user: String,
 }
 
@@ -50,10 +53,13 @@ impl Cancellation {
             JobFilter { phases, user: user.clone(), sweep: sweep.clone(), ..JobFilter::default() };
         let jobs = client.jobs(asked).await?.jobs;
         let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
-        let sweeps = client.sweep_page(&unfinished).await?;
-        let sweeps = sweeps.map(|it| OpenSweep { name: it.name, user: it.user });
+        let mut sweeps = Vec::new();
+        for sweep in client.sweep_page(&unfinished).await?.groups {
+            let typed = lasting_sweep_name(client, &sweep.name).await?;
+            sweeps.push(OpenSweep { name: sweep.name, typed, user: sweep.user });
+        }
         let pipelines = client.pipeline_page(&unfinished).await?;
-        Ok(Self::of(filter, jobs, &sweeps.groups, &pipelines.groups))
+        Ok(Self::of(filter, jobs, &sweeps, &pipelines.groups))
     }
 
     /// Decides from the `jobs` that the coordinator has filtered, and from all unfinished groups.
@@ -69,12 +75,12 @@ impl Cancellation {
         let takes_groups = filter.phases.is_empty() && filter.named.is_none();
         let takes = |owner: &str| takes_groups && filter.user.as_ref().is_none_or(|it| it == owner);
         let mut plan = Self { jobs, ..Self::default() };
-        for OpenSweep { name, user } in sweeps {
+        for OpenSweep { name, typed, user } in sweeps {
             if takes(user) && filter.sweep.as_ref().is_none_or(|it| it == name) {
                 plan.sweeps.insert(name.clone());
             } else if plan.jobs.iter().any(|job| job.sweep.as_ref() == Some(name)) {
                 plan.consequences.push(sanitize_line(&format!(
-                    "sweep `{name}` may begin further trials; `fleetune sweep cancel {name}` ends the sweep"
+                    "sweep `{name}` may begin further trials; `fleetune sweep cancel {typed}` ends the sweep"
                 )));
             }
         }
@@ -181,8 +187,11 @@ mod tests {
         };
         let mut jobs = Vec::from([(2, None), (1, Some("lr"))].map(job));
         jobs.retain(|job| filter.sweep.is_none() || filter.sweep == job.sweep);
-        let sweeps = [("lr", "ann"), ("other", "bob")]
-            .map(|(name, user)| OpenSweep { name: name.into(), user: user.into() });
+        let sweeps = [("lr", "ann"), ("other", "bob")].map(|(name, user)| OpenSweep {
+            name: name.into(),
+            typed: name.into(),
+            user: user.into(),
+        });
         let stages = json!([
             {"name": "sft", "needs": [], "phase": "running", "job": 2},
             {"name": "grid", "needs": [], "phase": "running", "sweep": "lr"},

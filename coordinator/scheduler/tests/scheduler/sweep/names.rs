@@ -33,3 +33,13 @@ fn a_name_means_the_users_newest_sweep_and_each_sweep_keeps_a_name() {
         assert_eq!(names, expected, "{name} for {user}");
     }
 }
+
+#[test]
+fn a_hint_about_an_earlier_sweep_does_not_name_the_newest() {
+    let mut simulation = Simulation::new(0);
+    let names = [(); 2].map(|()| simulation.begin("{parameters: {learning_rate: [1e-4]}}"));
+    for (stored, typed) in names.iter().zip(["s:first", "s-2"]) {
+        let hint = simulation.extension(stored, 1).unwrap_err();
+        assert!(hint.contains(&format!("`fleetune sweep extend {typed} --set")), "{hint}");
+    }
+}

@@ -460,6 +460,35 @@ fn a_comparison_without_the_sweep_ranks_a_stopped_trial_as_the_sweep_does() {
 }
 
 #[test]
+fn trials_with_other_validation_rows_have_no_winner_also_after_their_removal() {
+    for (keys, rows, best) in
+        [("", 2, None), ("", 1, Some(JobId(2))), ("defaults_edition: 1", 2, Some(JobId(2)))]
+    {
+        let mut lab = Lab::new(0);
+        lab.simulation.begin(&format!("{{max_concurrent: 1, parameters: {{r: [4, 8]}}}}\n{keys}"));
+        for (rows, loss) in [(1, 2.0), (rows, 1.0)] {
+            let job = lab.simulation.next().unwrap();
+            let mut artifact = files_of(job, ArtifactKind::Adapter, 90);
+            let name = "validation_rows.json".to_owned().try_into().unwrap();
+            artifact.files.push(ArtifactFile {
+                name,
+                blob: blob_of(JobId(rows)),
+                bytes: ByteSize(1),
+            });
+            let summary =
+                TrainSummary { steps: 90, eval_metric: Some(loss), ..TrainSummary::default() };
+            lab.simulation.report(job, Report::Finished { artifact, summary: Box::new(summary) });
+        }
+        lab.simulation.fleet.settle();
+        let is_refused = resolve(lab.state(), &Admin, "sweep:s")
+            .is_err_and(|it| matches!(it, NameError::NoBestTrial));
+        assert_eq!((lab.best("s"), is_refused), (best, best.is_none()), "{keys}");
+        lab.log(Command::RemoveJobs { jobs: [JobId(1)].into() }, None);
+        assert_eq!(lab.best("s"), best, "{keys}");
+    }
+}
+
+#[test]
 fn a_time_limit_promotes_no_further_trials() {
     // The rungs are at 1/9, 1/3 and the end.
     for (reach, expected) in [(0.2, 3), (0.5, 1)] {

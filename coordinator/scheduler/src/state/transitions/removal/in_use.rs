@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use fleetune_shared::sweep::complete_result;
-use fleetune_shared::sweep_ranking::Standings;
+use fleetune_shared::sweep_ranking::{Standings, is_comparable};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec, SweepPhase};
 
@@ -94,6 +94,7 @@ impl State {
             results: sweep.trials.iter().map(|it| self.final_result(it)).collect(),
             seeds: Some(recipe.averaged_seeds().len()).filter(|count| *count > 0),
             goal: recipe.ranking().goal,
+            is_comparable: is_comparable(sweep.note.as_deref()),
         }
     }
 
