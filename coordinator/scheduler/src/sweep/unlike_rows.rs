@@ -24,8 +24,8 @@ pub(super) fn final_note(state: &State, sweep: &Sweep, early: Option<String>) ->
 
 fn has_unlike_rows(state: &State, sweep: &Sweep) -> bool {
     let metric = sweep.spec.recipe.ranking().metric;
-    let ranked = sweep.trials.iter().filter(|it| it.excluded.is_none());
-    let jobs = ranked.filter_map(|trial| state.job(trial.job?));
+    let complete = sweep.trials.iter().filter(|it| state.final_result(it).is_some());
+    let jobs = complete.filter_map(|trial| state.job(trial.job?));
     let all = Vec::from_iter(jobs.map(|job| Training::of_job(job).conditions(&metric)));
     differences(&Vec::from_iter(&all)).iter().any(|it| it.aspect == Aspect::Rows)
 }
