@@ -247,6 +247,7 @@ impl JobEvaluation {
             (Aspect::Setting(TOOLS.into()), Condition::exactly(self.tool_functions())),
             (Aspect::Setting(ITERATIONS.into()), Condition::exactly(self.tool_iterations())),
             (Aspect::Rules, self.rules.condition(score)),
+            (Aspect::Setting("turns".into()), self.rules.turns(score)),
             (Aspect::Setting(MAX_NEW_TOKENS.into()), Condition::exactly(limit)),
         ])
     }

@@ -29,11 +29,19 @@ pub enum Correction {
     /// BLEU has another tokenizer than `13a` without naming it. It comes with version 0.9.0, and is a
     /// [condition of the scorer](ScoreRules::has_suited_tokenizer).
     SuitedTokenizer,
+    /// The loss of a chat covers the earlier answers that its template rewrites. It comes with version
+    /// 0.9.0, and is a [condition of its own](ScoreRules::turns).
+    EarlierTurns,
 }
 
 impl Correction {
-    const ALL: [Self; 4] =
-        [Self::LongAnswers, Self::RenderedChoices, Self::RenderedExamples, Self::SuitedTokenizer];
+    const ALL: [Self; 5] = [
+        Self::LongAnswers,
+        Self::RenderedChoices,
+        Self::RenderedExamples,
+        Self::SuitedTokenizer,
+        Self::EarlierTurns,
+    ];
 
     /// Returns whether it is of version 0.8.0 and can change a score, by its name in `fleetune eval`.
     #[must_use]
@@ -42,7 +50,7 @@ impl Correction {
             Self::LongAnswers => matches!(score, "exact_match" | "macro_f1"),
             Self::RenderedChoices => matches!(score, "acc" | "acc_norm"),
             Self::RenderedExamples => true,
-            Self::SuitedTokenizer => false,
+            Self::SuitedTokenizer | Self::EarlierTurns => false,
         }
     }
 
@@ -50,7 +58,7 @@ impl Correction {
     fn may_concern(self, inputs: JobInputs<'_>) -> bool {
         let has_options = inputs.has(InputKind::Eval(EvalFile::Options));
         match self {
-            Self::LongAnswers | Self::SuitedTokenizer => true,
+            Self::LongAnswers | Self::SuitedTokenizer | Self::EarlierTurns => true,
             Self::RenderedChoices => has_options || inputs.has(InputKind::ImagePack),
             Self::RenderedExamples => has_options,
         }
@@ -125,7 +133,17 @@ impl ScoreRules {
         })
     }
 
-    /// Names the value of such a condition.
+    /// Returns the condition of a score on the turns of chats that it covers.
+    #[must_use]
+    pub fn turns(&self, score: &str) -> Condition {
+        let has_earlier =
+            matches!(self, Self::Corrected(all) if all.contains(&Correction::EarlierTurns));
+        let is_known = matches!(score, "loss" | "perplexity") && *self != Self::Unknown;
+        let name = if has_earlier { "in rows of their own" } else { "in one row" };
+        Condition::exactly(is_known.then(|| name.into()))
+    }
+
+    /// Names the value of [`Self::condition`].
     #[must_use]
     pub fn name(is_corrected: bool) -> &'static str {
         if is_corrected { "corrected by 0.8.0" } else { "scored before 0.8.0" }
@@ -163,6 +181,14 @@ mod tests {
         assert_eq!(of_record(r#""rendered_examples""#), json!([true, true, true]));
         assert_eq!(of_record(""), json!([null, null, null]));
         assert_eq!(rules(ScoreRules::FILE, "later"), ScoreRules::Unknown);
+    }
+
+    #[test]
+    fn rows_for_earlier_turns_give_another_loss() {
+        let new = ScoreRules::Corrected([Correction::EarlierTurns].into());
+        let old = ScoreRules::Corrected(BTreeSet::new());
+        assert_ne!(new.turns("loss").exact, old.turns("loss").exact);
+        assert_eq!(new.turns("exact_match").exact, None);
     }
 
     #[test]

@@ -195,6 +195,7 @@ fn subject(difference: &Difference, values: &[&Conditions]) -> String {
         Aspect::Scorer => "their scorers or Python files".into(),
         Aspect::Options => "their options".into(),
         Aspect::Rules => "their rules".into(),
+        Aspect::Setting(name) if name == "turns" => "the turns of their chats".into(),
         Aspect::Setting(name) if name == "fewshot_rows" => "their few-shot examples".into(),
         Aspect::Setting(name) if name == TOKENIZER => "their tokenizers".into(),
         Aspect::Setting(name) => format!("`{name}`"),

@@ -374,8 +374,8 @@ fn a_cancelled_job_has_the_values_and_scores_of_its_checkpoint() {
     );
 }
 
-/// Returns the warnings about two runs whose evaluations have these limits, options and scorers.
-fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
+/// Compares two runs whose evaluations have these limits, options and scorers.
+fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Comparison {
     let whole = |((limit, options, scorers), id): ((u32, Value, Value), u64)| {
         let files =
             [("eval_scorers.json", scorers), ("eval_options.json", options)].map(|(name, json)| {
@@ -396,13 +396,14 @@ fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
         whole
     };
     let runs = Vec::from_iter(settings.into_iter().zip(1..).map(whole));
-    compare_runs(&runs, &Order::default()).unwrap().warnings
+    compare_runs(&runs, &Order::default()).unwrap()
 }
 
 #[test]
 fn a_warning_names_the_setting_and_the_scores_that_depend_on_it() {
     let (options, scorers) = (|| json!({"limit": 9}), || json!(["rougeL"]));
-    let beside = |other, is_read| evaluated([(64, options(), scorers()), other], is_read).concat();
+    let with = |other, is_read| evaluated([(64, options(), scorers()), other], is_read);
+    let beside = |other, is_read| with(other, is_read).warnings.concat();
     assert_eq!(
         beside((4, options(), scorers()), true),
         "the evaluations differ in `max_new_tokens` (64 in job 1; 4 in job 2), so `rougeL@quiz` is \
@@ -420,6 +421,8 @@ fn a_warning_names_the_setting_and_the_scores_that_depend_on_it() {
     let more = || (64, options(), json!(["chrf", "rougeL"]));
     assert_eq!(beside(more(), true), "");
     assert!(beside(more(), false).ends_with("so `rougeL@quiz` may not be comparable"));
+    let is_unranked = |is_read| with(more(), is_read).unranked.contains("rougeL@quiz");
+    assert_eq!([true, false].map(is_unranked), [false, true]);
     let stemmed = (64, options(), json!([{"rougeL": {"use_stemmer": true}}]));
     assert!(beside(stemmed, true).ends_with("(job 1; job 2), so `rougeL@quiz` is not comparable"));
 }

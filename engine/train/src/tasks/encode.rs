@@ -87,7 +87,10 @@ impl Encoded {
             && (task.item.expects_free_text(codec.markup())
                 || task.item.is_scored && task.is_cut_off());
         let is_long = task.item.is_training_row && expected_tokens > max_new_tokens;
+        let is_whole_example =
+            matches!(task.item.texts, Some(Texts::Example(_))) && task.item.block_tokens.is_none();
         let corrections = [
+            (Correction::EarlierTurns, is_whole_example && task.rows.len() > 1),
             (Correction::LongAnswers, is_long && task.item.is_judged()),
             (Correction::RenderedChoices, task.has_rendered_choices(codec)?),
             (Correction::RenderedExamples, task.item.has_corrected_examples),
@@ -114,7 +117,7 @@ impl Encoded {
     /// Returns the tokens of its shortest right answer with its end; 0 if it expects none.
     fn expected_tokens(&self, codec: &TextCodec) -> Result<usize> {
         let Some(prompt) = &self.prompt else { return Ok(0) };
-        if let ([row], true) = (&self.rows[..], self.item.is_training_row) {
+        if let ([row, ..], true) = (&self.rows[..], self.item.is_training_row) {
             let last = row.labels.iter().rposition(|label| *label != IGNORED);
             return Ok(last.map_or(0, |it| it + 1).saturating_sub(prompt.len()));
         }
@@ -268,7 +271,7 @@ fn rows_of(
     Ok(match texts {
         Texts::Example(example) => {
             let with_examples = item.fewshot.as_ref().map(|it| it.before_row(example));
-            vec![encoder.example(with_examples.as_ref().unwrap_or(example), spec)?]
+            encoder.example(with_examples.as_ref().unwrap_or(example), spec)?
         }
         Texts::Bare(text) => vec![encoder.bare_text(text, spec)?],
         Texts::Choices { context, choices, .. } => {

@@ -34,7 +34,7 @@ use super::read::TaskSet;
 use super::references::check_references;
 use super::report::{Recorder, Report};
 use super::rewards::{Rewards, check_columns};
-use super::scorers::{Scorers, check_scorers, unmeasured_warning};
+use super::scorers::{Scorers, check_numbers, check_scorers, unmeasured_warning};
 use super::spoiled::stop_warnings;
 use super::workload::{TokenLimit, Workload, Workloads};
 use crate::answering::tools::{offering, require_toolbox};
@@ -131,6 +131,7 @@ impl Candidate {
 
     fn check_columns(&self, options: &EvalOptions) -> Result<()> {
         check_columns(&self.tasks.survey, options)?;
+        check_numbers(&self.tasks, options)?;
         check_scorers(&self.tasks.survey, options.eval_scorers())
     }
 

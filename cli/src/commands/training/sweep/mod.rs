@@ -41,7 +41,9 @@ use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
-use crate::fleet::{GroupQuery, Started, list_sweeps, show_sweep, show_sweeps, sweep_name, wait};
+use crate::fleet::{
+    GroupQuery, Started, list_sweeps, require_comparable, show_sweep, show_sweeps, sweep_name, wait,
+};
 use crate::hub::ModelFiles;
 use crate::output::{
     Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line, to_json,
@@ -493,6 +495,7 @@ async fn wait_for(
 
 /// Returns an error unless the ending of a sweep [is a success](Ending::is_success).
 fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure> {
+    require_comparable(sweep)?;
     let none = format!("no {} of the sweep is complete", sweep.ranked_noun());
     // Other users may not see the best trial.
     let may_have_best = sweep.best().is_some() || sweep.is_private();

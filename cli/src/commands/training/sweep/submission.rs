@@ -13,6 +13,7 @@ use fleetune_shared::{Recipe, SweepInputs, SweepSpec};
 use fleetune_train::preflight::Checked;
 use serde_json::{Value, json};
 
+use super::common_rows::require_common_rows;
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::output::{Output, sanitize_line};
@@ -84,6 +85,7 @@ pub(crate) fn specify(
     ) -> Result<(), Failure>,
 ) -> Result<SweepSpec, Failure> {
     let (mut seen, mut texts, mut spares_test_split) = (HashSet::new(), Vec::new(), false);
+    let mut validated = Vec::new();
     for Trial { recipe, mut keys, values } in trials_to_check(&disk.file).map_err(refused)? {
         let values = checked_values(values);
         if !seen.insert(json!(values).to_string()) {
@@ -98,8 +100,12 @@ pub(crate) fn specify(
         texts.push(run.whole_text);
         spares_test_split |= run.spares_test_split;
         let checked = submitter.check(&run).map_err(of_trial);
+        if let Ok(Some(checked)) = &checked {
+            validated.extend(checked.validation_rows().map(<[u64]>::to_vec));
+        }
         visit(&values, run, checked)?;
     }
+    require_common_rows(&disk.file, &validated)?;
     let mut inputs = Vec::new();
     let mut visions = Vec::new();
     for values in file_values(&disk.file)? {

@@ -25,6 +25,8 @@ pub struct EvalDefaults {
     pub suits_bleu_tokenizer: bool,
     /// Whether rows that lack a column of the training are refused, and not scored as plain text.
     pub refuses_stray_text: bool,
+    /// Whether expected numbers with decimal commas are refused, and not read as lists.
+    pub refuses_decimal_commas: bool,
 }
 
 impl EvalDefaults {
@@ -40,6 +42,7 @@ impl EvalDefaults {
             leaves_out_trained_rows: edition.default_since(2, true, false),
             suits_bleu_tokenizer: edition.default_since(2, true, false),
             refuses_stray_text: edition.default_since(2, true, false),
+            refuses_decimal_commas: edition.default_since(2, true, false),
         }
     }
 
