@@ -43,20 +43,21 @@ pub(crate) fn of_held_out(settings: &DataSettings, options: &FileOptions) -> Dat
     DataSettings { paths, split: "all".into(), rows_max: None, packing, ..settings.clone() }
 }
 
-/// Iterates over the splits that the settings name, for all data sets or for one.
-fn named_splits(settings: &DataSettings) -> impl Iterator<Item = &str> {
-    let own = settings.paths.iter().filter_map(|path| Some(path.rsplit_once('#')?.1));
-    own.chain([settings.split.as_str()])
+/// Iterates over the splits that the settings name for the data set with the index `set`: its own, and that of all sets.
+fn named_splits(settings: &DataSettings, set: usize) -> impl Iterator<Item = &str> {
+    let own = settings.paths.get(set).and_then(|path| Some(path.rsplit_once('#')?.1));
+    own.into_iter().chain([settings.split.as_str()])
 }
 
-/// Returns whether the settings ask for all rows, also for those that a flag excludes from training.
-pub(crate) fn takes_all_rows(settings: &DataSettings) -> bool {
-    settings.generates || named_splits(settings).any(|it| it == "all" || it.starts_with("all["))
+/// Returns whether the settings ask for all rows of a set, also for those that a flag excludes from training.
+pub(crate) fn takes_all_rows(settings: &DataSettings, set: usize) -> bool {
+    settings.generates
+        || named_splits(settings, set).any(|it| it == "all" || it.starts_with("all["))
 }
 
-/// Returns whether the settings ask for the rows of several splits.
-pub(crate) fn takes_several_splits(settings: &DataSettings) -> bool {
-    takes_all_rows(settings) || named_splits(settings).any(|it| it.contains('+'))
+/// Returns whether the settings ask for the rows of several splits of a set.
+pub(crate) fn takes_several_splits(settings: &DataSettings, set: usize) -> bool {
+    takes_all_rows(settings, set) || named_splits(settings, set).any(|it| it.contains('+'))
 }
 
 /// Returns the end of a message about raw text that is too long, with the keys that keep all of it.

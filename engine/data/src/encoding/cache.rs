@@ -54,8 +54,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     hasher.update(
         format!(" {guesses_encoding} {quoting:?} {keeps_joined_rows} {order:?}").as_bytes(),
     );
-    let (all_rows, several_splits) = (takes_all_rows(settings), takes_several_splits(settings));
-    hasher.update(format!(" {:?} {all_rows} {several_splits}", reading.rules()).as_bytes());
+    hasher.update(format!(" {:?}", reading.rules()).as_bytes());
     if let Some(unit) = sample_by {
         hasher.update(format!(" {unit:?}").as_bytes());
     }
@@ -77,7 +76,9 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     if let Some(tokenizer) = tokenizer {
         hasher.update(&tokenizer.fingerprint()?.0);
     }
-    for paths in sets {
+    for (set, paths) in sets.iter().enumerate() {
+        let taken = [takes_all_rows(settings, set), takes_several_splits(settings, set)];
+        hasher.update(&taken.map(u8::from));
         hasher.update(&(paths.len() as u64).to_le_bytes());
         for path in paths {
             // CSV is recognised by its file name.

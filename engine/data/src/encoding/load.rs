@@ -133,9 +133,9 @@ fn tokenise(
     let flags = RowFlags::of(&known, reading.is_prompts());
     // Rewards get the flags of a prompt.
     let removes_flags = rules.settings().mends_rows && !reading.is_prompts();
-    let follows_flags = !takes_all_rows(settings);
     let mut rows_of_sets = vec![0; sets.len()];
-    let mut checks = Vec::from_iter(sets.iter().map(|_| RowChecks::new(scope_of(source))));
+    let mut checks =
+        Vec::from_iter((0..sets.len()).map(|set| RowChecks::new(scope_of(source, set))));
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
@@ -144,6 +144,7 @@ fn tokenise(
         }
         let before = collector.stats.rows;
         let read_before = read;
+        let follows_flags = !takes_all_rows(settings, set);
         parser.begin_file();
         let recoding = Recoding::of_file(path, &known)?;
         if translates {
@@ -336,8 +337,8 @@ fn tokenise(
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 
-/// Returns what the checks of the rows must know of a run.
-fn scope_of(source: RowSource<'_>) -> Scope {
+/// Returns what the checks of the rows of one set must know of a run.
+fn scope_of(source: RowSource<'_>, set: usize) -> Scope {
     Scope {
         sees: source.sees(),
         mends_rows: source.reading.rules().settings().mends_rows,
@@ -345,7 +346,7 @@ fn scope_of(source: RowSource<'_>) -> Scope {
         chooses_columns: layout_of(source.settings)
             .prompt_template
             .is_some_and(|it| it.contains('{')),
-        takes_several_splits: takes_several_splits(source.settings),
+        takes_several_splits: takes_several_splits(source.settings, set),
     }
 }
 

@@ -72,7 +72,7 @@ pub fn preview_with_tools(
 ) -> Result<Preview> {
     let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
     let options = &FileOptions::of_recipe(&order.recipe);
-    let sets = &[order.data.sets.concat()];
+    let sets = order.data.sets.as_slice();
     let tokenizer = tokenizer.as_ref();
     let source = RowSource {
         sets,

@@ -109,6 +109,28 @@ fn a_run_refuses_marked_test_rows_that_no_selection_has_removed() {
 }
 
 #[test]
+fn all_rows_of_one_set_take_no_held_out_row_of_another() {
+    let bench = Bench::new();
+    let load = |names: [&str; 2], sets: [&Path; 2]| {
+        let sets = Vec::from(sets.map(|path| vec![path.to_owned()]));
+        let cache = Some(bench.folder.path().join("cache"));
+        let files = DataFiles { sets, cache, ..DataFiles::default() };
+        let mut settings = settings("");
+        settings.paths = Vec::from(names.map(str::to_owned));
+        let loaded = Datasets::load(&files, &settings, Some(&bench.tokenizer), &spec(), 0);
+        loaded.map(|it| it.train.len()).map_err(|error| error.to_string())
+    };
+    let marked = bench.file("all.csv", MARKED);
+    let flagged = bench.file("flagged.csv", "text,train\nx,true\ny,false\n");
+    assert_eq!(load(["a#all", "b#all"], [&marked, &flagged]), Ok(7));
+    assert_eq!(load(["a#all", "b"], [&marked, &flagged]), Ok(6));
+    for other in ["b#all", "b#train+test"] {
+        let error = load(["a", other], [&marked, &flagged]).unwrap_err();
+        assert!(error.contains("`split` marks 2 of the 5 training rows"), "{error}");
+    }
+}
+
+#[test]
 fn a_flag_keeps_its_row_out_of_training() {
     let bench = Bench::new();
     for (name, kept, excluded) in [
