@@ -201,6 +201,12 @@ impl RowFiles {
         Self { named: self.named, guesses_encoding: self.guesses_encoding, ..Self::default() }
     }
 
+    /// Returns a reader that finds the same rows and cells as this one, and opens no image.
+    pub(crate) fn with_same_rows(&self) -> Self {
+        let Self { quoting, keeps_joined_rows, sample_by, .. } = *self;
+        Self { quoting, keeps_joined_rows, sample_by, ..self.with_same_encoding() }
+    }
+
     pub(crate) fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);

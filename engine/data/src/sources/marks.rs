@@ -30,7 +30,7 @@ impl SplitColumn {
     ) -> Result<Option<Self>, F::Error> {
         let (mut columns, mut after_files) = (SplitColumns::default(), Vec::new());
         for name in names {
-            let read = reader.with_same_encoding().for_each_row(&folder.path(name)?, |row| {
+            let read = reader.with_same_rows().for_each_row(&folder.path(name)?, |row| {
                 columns.add(&row.columns);
                 progress::advance();
                 Ok(if columns.is_settled(enough) { Next::Stop } else { Next::Row })

@@ -69,6 +69,15 @@ fn a_column_gives_the_splits_of_a_table() {
 }
 
 #[test]
+fn a_column_of_splits_is_found_in_the_rows_that_the_recipe_reads() {
+    let bench = Bench::new();
+    // With quoting, the test row is a part of a training row's text.
+    let path = bench.file("all.csv", "text,split\na,train\n\"b,test\nc\",train\n");
+    assert_eq!(selected(&path, &split("train"), "dataset_quoting: false").0, "ac\"");
+    assert_eq!(selected(&path, &held_out(), "dataset_quoting: false").0, "\"b");
+}
+
+#[test]
 fn a_shard_of_only_test_rows_is_left_out_unless_it_is_named() {
     let bench = Bench::new();
     bench.file("1.csv", "text,split\na,train\nb,train\n");
