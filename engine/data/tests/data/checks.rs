@@ -106,6 +106,28 @@ fn a_question_needs_its_passage() {
 }
 
 #[test]
+fn a_passage_is_read_if_most_prompts_are_made_of_it() {
+    let bench = Bench::new();
+    let start = "The ship left the port at dawn, and the cook went to look for the captain.";
+    let passage = format!("{start}\n  He was asleep.");
+    let row = |shown: &str, context: serde_json::Value| {
+        json!({"prompt": format!("{shown} Why?"), "context": context, "completion": "So."})
+            .to_string()
+    };
+    let (cut, lacking) = (row(start, json!(passage)), row("", json!(passage)));
+    for text in [
+        cut.clone(),
+        row("at sea , far out", json!("At sea,\nfar out.")),
+        row(start, json!(["Ships", start])),
+    ] {
+        assert_refusal(bench.load(text, ""), "");
+    }
+    let loaded = bench.load(format!("{cut}\n{lacking}\n{cut}"), "").unwrap();
+    assert_warning(&loaded, "in 1 of 3 rows, the question does not get");
+    assert_refusal(bench.load(format!("{lacking}\n{cut}\n{lacking}"), ""), "{{ context }}");
+}
+
+#[test]
 fn a_leak_is_reported_from_the_cache_too() {
     let bench = Bench::new();
     let row =

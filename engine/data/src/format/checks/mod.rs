@@ -32,8 +32,9 @@ pub(crate) enum Finding {
     AnswerAsSystem(String),
     /// This column becomes the system message in place of `system_prompt`.
     OtherSystem(String),
-    /// The question is about the text of a column that the prompt lacks.
-    UnreadPassage { column: String, can_be_input: bool },
+    /// The question is about the text of a column that the layout does not read. That is no fault if the
+    /// text `is_quoted` in the prompt.
+    UnreadPassage { column: String, can_be_input: bool, is_quoted: bool },
     /// This column is meant for images, but the layout leaves it out.
     UnshownColumn(String),
     /// This column names an image that the model does not get.
@@ -92,7 +93,7 @@ impl Finding {
             Self::DifferentPrompts | Self::PartFlag(_) | Self::TurnFlagInPreference => {
                 Treatment::Omission
             }
-            Self::UnreadPassage { .. } => Treatment::Refusal,
+            Self::UnreadPassage { .. } => Treatment::RefusalOfMost,
             Self::LabelInTemplate(_) | Self::AnswerAsSystem(_) if !scope.generates => {
                 Treatment::Refusal
             }
@@ -160,7 +161,7 @@ impl Finding {
                 format!("the column `{column}` replaces `system_prompt` in the rows that fill it"),
                 "if it is no system message, read it in `prompt_template`, or rename it".into(),
             ),
-            Self::UnreadPassage { column, can_be_input } => {
+            Self::UnreadPassage { column, can_be_input, .. } => {
                 let shown = match *can_be_input {
                     true => format!("add `input: {column}` to `dataset_columns`"),
                     false => {
@@ -240,6 +241,8 @@ pub(crate) struct RowChecks {
     /// Column of the present row that names an image, and that name.
     named_image: Option<(String, String)>,
     rows: u64,
+    /// Number of rows whose prompt has the text of their passage.
+    quoted_passages: u64,
     tallies: Vec<Tally>,
     leaks: LeakCheck,
     splits: splits::SplitColumns,
@@ -284,7 +287,10 @@ impl RowChecks {
         }
         let is_used = findings.iter().all(|it| it.treatment(self.scope) != Treatment::Omission);
         for finding in findings {
-            self.count(finding, place);
+            match finding {
+                Finding::UnreadPassage { is_quoted: true, .. } => self.quoted_passages += 1,
+                fault => self.count(fault, place),
+            }
         }
         is_used
     }
@@ -297,12 +303,20 @@ impl RowChecks {
         }
     }
 
+    /// Returns the number of rows that could have a fault. In some data sets, only a few have a passage.
+    fn rows_for(&self, tally: &Tally) -> u64 {
+        match tally.first {
+            Finding::UnreadPassage { .. } => tally.rows + self.quoted_passages,
+            _ => self.rows,
+        }
+    }
+
     /// Returns why the rows cannot be used, if they cannot.
     pub(crate) fn refusal(&self) -> Option<String> {
         let all = self.rows;
         let refused = self.tallies.iter().find(|it| match it.first.treatment(self.scope) {
             Treatment::Warning => false,
-            Treatment::RefusalOfMost | Treatment::Omission => 2 * it.rows > all,
+            Treatment::RefusalOfMost | Treatment::Omission => 2 * it.rows > self.rows_for(it),
             Treatment::Refusal => true,
             Treatment::Exclusion => it.rows == all,
         });

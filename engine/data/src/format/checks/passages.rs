@@ -13,6 +13,8 @@ use crate::values::is_blank;
 const PASSAGES: [&str; 2] = ["context", "passage"];
 /// Further names beside a question. Beside an instruction, they can be the source of its answer.
 const OF_QUESTIONS: [&str; 4] = ["paragraph", "article", "document", "story"];
+/// Letters and digits at one end of a passage that show a prompt to be made of it.
+const QUOTED_LETTERS: usize = 48;
 
 /// Returns whether `column` belongs to the prompt in the column `question`. Training refuses to leave
 /// it out, unless a `prompt_template` does.
@@ -39,16 +41,40 @@ pub(in crate::format) fn check(
     let added = ["input", "system"].into_iter().filter(|name| columns.was_read(name));
     let added = added.filter_map(|name| columns.peek(name)?.as_str());
     let shown = Vec::from_iter(added.chain([asked]));
-    let mut passages =
+    let passages =
         columns.unread().filter(|it| is_passage(it, question) && !filled.reads(it, settings));
-    passages.find_map(|column| {
-        let can_be_input = match columns.peek(column)? {
-            Value::String(text) if !shown.iter().any(|it| it.contains(text.trim())) => {
-                name != "prompt" && columns.peek("input").is_none_or(is_blank)
-            }
-            Value::Array(_) | Value::Object(_) => false,
-            _ => return None,
-        };
-        Some(Finding::UnreadPassage { column: column.to_owned(), can_be_input })
-    })
+    let found = passages.filter_map(|column| {
+        let cell = columns.peek(column)?;
+        let passage = longest_text(cell).filter(|it| it.contains(char::is_alphanumeric))?;
+        Some((column, cell, shown.iter().any(|it| quotes(it, passage))))
+    });
+    let (column, cell, is_quoted) = found.min_by_key(|(_, _, is_quoted)| *is_quoted)?;
+    let can_be_input =
+        cell.is_string() && name != "prompt" && columns.peek("input").is_none_or(is_blank);
+    Some(Finding::UnreadPassage { column: column.to_owned(), can_be_input, is_quoted })
+}
+
+/// Returns the text of a cell, or the longest one in a list or an object.
+fn longest_text(cell: &Value) -> Option<&str> {
+    match cell {
+        Value::Array(items) => items.iter().filter_map(longest_text).max_by_key(|it| it.len()),
+        Value::Object(keys) => keys.values().filter_map(longest_text).max_by_key(|it| it.len()),
+        other => other.as_str(),
+    }
+}
+
+/// Returns whether a prompt has the beginning or the end of a passage, in any case, spacing and punctuation.
+fn quotes(prompt: &str, passage: &str) -> bool {
+    if prompt.contains(passage.trim()) {
+        return true;
+    }
+    let prompt: String = letters(prompt).collect();
+    let passage: Vec<char> = letters(passage).collect();
+    let count = passage.len().min(QUOTED_LETTERS);
+    let ends = [&passage[..count], &passage[passage.len() - count..]];
+    ends.iter().any(|end| prompt.contains(end.iter().collect::<String>().as_str()))
+}
+
+fn letters(text: &str) -> impl Iterator<Item = char> {
+    text.chars().filter(|it| it.is_alphanumeric()).flat_map(char::to_lowercase)
 }
