@@ -32,6 +32,9 @@ pub struct ModelCard {
     /// Datasets of the hub that it was trained on.
     pub(crate) datasets: BTreeSet<String>,
     pub(crate) recipe: Map<String, Value>,
+    /// Whether the recipe has `sample_by: line` only by the names of its files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) assumes_lines: bool,
     /// Optimizer step of the weights, if known.
     pub(crate) step: Option<u64>,
     /// Method and parameters of a merge. The recipe is then that of its adapter.
@@ -198,6 +201,14 @@ impl ModelCard {
             && let Ok(saved) =
                 SavedPrompting::of_json(saved, files.contains_key(TRAINED_PROMPTS_FILE))
         {
+            // Rows that ask questions come from a table or from JSON, which `sample_by` would read as text.
+            let has_asked = saved.keys.style.is_some()
+                && !["init_adapter", "prompt_style", "prompt_template"]
+                    .iter()
+                    .any(|key| self.recipe.contains_key(*key));
+            if self.assumes_lines && has_asked {
+                self.recipe.shift_remove("sample_by");
+            }
             self.prompting = saved.keys;
         }
         if let Some(mark) = marks_in(files.get(ScoreMarks::FILE)).validation {

@@ -2,20 +2,41 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::input_names::may_name_plain_text;
 use fleetune_shared::inputs::{python_parts, written_recipe};
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::recipe::sample_by::SampleBy;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
 use fleetune_shared::recipe::settings::tools::{HasTools, Tool};
 use fleetune_shared::recipe::split::fixed_split_seed;
-use fleetune_shared::{Input, Recipe};
+use fleetune_shared::{Input, InputSlot, Recipe};
 use serde_json::{Map, Value, json};
 
 use crate::source::{Source, is_path_of_machine, last_part};
 
+/// Returns whether a training seems to have read plain text by lines only because of its edition.
+pub(crate) fn assumes_lines(keys: &RecipeKeys, inputs: &[Input]) -> bool {
+    let is_text_file = |input: &Input| {
+        matches!(input.slot(), InputSlot::Training(_) | InputSlot::HeldOut)
+            && may_name_plain_text(input.file.name.as_str())
+    };
+    // The input of a slice is a copy in another format.
+    let is_text_set = |name: &str| name.split('#').any(may_name_plain_text);
+    let is_table = keys.dataset_quoting.is_some()
+        || keys.dataset_text_field.as_deref().is_some_and(|it| it != "text");
+    keys.learns_lines_by_default()
+        && !is_table
+        && (inputs.iter().any(is_text_file)
+            || keys.data_sets().iter().any(|(_, name)| is_text_set(name)))
+}
+
 /// Writes out the keys whose defaults depend on the edition, since a card names none.
-fn with_defaults_of_edition(mut keys: RecipeKeys) -> RecipeKeys {
+fn with_defaults_of_edition(mut keys: RecipeKeys, inputs: &[Input]) -> RecipeKeys {
+    if assumes_lines(&keys, inputs) {
+        keys.sample_by = Some(SampleBy::Line);
+    }
     if keys.holds_out_rows() {
         keys.load_best_model_at_end = Some(keys.loads_best_model());
     }
@@ -27,7 +48,7 @@ fn with_defaults_of_edition(mut keys: RecipeKeys) -> RecipeKeys {
 
 /// Keys of a recipe that decide its result.
 pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
-    let mut keys = with_defaults_of_edition(written_recipe(recipe.keys(), inputs))
+    let mut keys = with_defaults_of_edition(written_recipe(recipe.keys(), inputs), inputs)
         .without_secrets()
         .values_of(|key| !key.schedules() && !key.is_internal() && key.topic() != Topic::Sweep);
     let (slots, mut names) = (recipe.input_slots(), PublicNames::default());

@@ -1,6 +1,7 @@
 //! Cards of recipes with private and awkward content.
 
 use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, Recipe, ResultScores, TrainSummary,
@@ -38,6 +39,23 @@ fn a_recipe_names_the_step_that_validation_chose() {
         assert!(!text.contains("Validation chose"), "{text}");
         assert!(text.contains("load_best_model_at_end: false"), "{text}");
     }
+}
+
+#[test]
+fn a_recipe_of_the_first_edition_names_the_lines_that_it_learned() {
+    let has_lines = |card: ModelCard| recipe_in(&card.markdown()).contains("sample_by: line");
+    let old = |keys: &str, inputs: &[Input]| {
+        card(&format!("model_name_or_path: m\ndefaults_edition: 1\n{keys}"), inputs)
+    };
+    let name = "0/0/poem.md".to_owned().try_into().unwrap();
+    let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+    assert!(has_lines(old("dataset_name: poems", &[Input { role: InputRole::Data, file }])));
+    assert!(has_lines(old("dataset_name: book.txt", &[])));
+    assert!(!has_lines(old("dataset_name: rows.csv", &[])));
+    assert!(!has_lines(old("dataset_name: book.txt\nsample_by: paragraph", &[])));
+    assert!(!has_lines(card("model_name_or_path: m\ndataset_name: book.txt", &[])));
+    let asked = ResultFiles([(PROMPTING, br#"{"style": "chat"}"#.to_vec())].into());
+    assert!(!has_lines(old("dataset_name: table.txt", &[]).with_files(true, &asked)));
 }
 
 #[test]

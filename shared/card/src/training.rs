@@ -8,7 +8,7 @@ use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};
-use crate::recipe::public_recipe;
+use crate::recipe::{assumes_lines, public_recipe};
 use crate::reference::references;
 use crate::source::{Source, is_weights, last_part};
 
@@ -25,6 +25,7 @@ impl ModelCard {
             bases: vec![Source::of_slot(&InputSlot::Model, &recipe.model, inputs)],
             datasets: recipe.data.paths.iter().filter_map(dataset).collect(),
             recipe: public_recipe(recipe, inputs),
+            assumes_lines: assumes_lines(recipe.keys(), inputs),
             inputs: inputs.iter().filter(is_original).filter_map(hashed).collect(),
             links: references(recipe, inputs).into_iter().map(|it| it.link).collect(),
             prompting: prompting_of_recipe(recipe),

@@ -54,6 +54,12 @@ pub fn extension_of_rows(name: &str) -> String {
     bare_file_name(name).rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
 }
 
+/// Returns whether the name of a file is one of plain text, which can also be a table or JSON.
+#[must_use]
+pub fn may_name_plain_text(name: &str) -> bool {
+    matches!(extension_of_rows(name).as_str(), "txt" | "md")
+}
+
 /// Returns whether a data file is a pack with the images of the rows beside it. A pack belongs to the
 /// files of its folder whose names begin with its own up to the first dot, and has their slot.
 #[must_use]

@@ -44,7 +44,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use encoding_rs::Encoding;
-use fleetune_spec::input_names::extension_of_rows;
+use fleetune_spec::input_names::{extension_of_rows, may_name_plain_text};
 use fleetune_spec::recipe::sample_by::SampleBy;
 use serde_json::{Map, Value};
 
@@ -376,7 +376,7 @@ fn why_no_text(head: &[u8]) -> Option<&'static str> {
 
 /// Returns whether a file can be plain text by its name.
 pub(crate) fn may_be_plain_text(path: &Path) -> bool {
-    matches!(extension(path).as_str(), "txt" | "md")
+    may_name_plain_text(&path.file_name().unwrap_or_default().to_string_lossy())
 }
 
 /// Returns the extension of a file name in lower case, before any `.gz` or `.zst`.

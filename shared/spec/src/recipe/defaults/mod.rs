@@ -21,7 +21,7 @@ use encoding_rs::WINDOWS_1252;
 pub use self::edition::Edition;
 pub use self::evaluation::EvalDefaults;
 use super::keys::{Key, Topic};
-use super::{EvalStrategy, Recipe, RecipeError, RecipeKeys};
+use super::{EvalStrategy, FinetuningTask, Recipe, RecipeError, RecipeKeys};
 use crate::text::encoding_named;
 
 impl RecipeKeys {
@@ -54,6 +54,14 @@ impl RecipeKeys {
     #[must_use]
     pub fn reads_rows_like(&self, other: &Self) -> bool {
         self.mends_rows() == other.mends_rows()
+    }
+
+    /// Returns whether running text is learned by lines, although `sample_by` does not say so.
+    #[must_use]
+    pub fn learns_lines_by_default(&self) -> bool {
+        self.default_since(2, false, true)
+            && self.sample_by.is_none()
+            && self.task.unwrap_or_default() == FinetuningTask::Sft
     }
 
     /// Returns the value in effect of `load_best_model_at_end`.
