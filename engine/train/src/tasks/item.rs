@@ -10,6 +10,7 @@ use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::image::Image;
+use fleetune_rewards::named_cell;
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
 use fleetune_shared::labels::{Classes, LabelSet, SetFilter};
@@ -280,8 +281,14 @@ impl Item {
 
     /// Returns the longest reply that one of `scores`, which have a `column`, needs for its best value.
     pub(super) fn longest_reference(&self, scores: &[TextScore]) -> Option<String> {
-        // The check of the references refuses an unusable cell.
-        let found = scores.iter().filter_map(|it| self.references(it, &Value::Null).ok().flatten());
+        // A judge takes nested values as JSON. The check of the references refuses other unusable cells.
+        let as_json = |score: &TextScore| -> Option<References> {
+            let cell = named_cell(&self.columns, score.column.as_deref()?)?;
+            (!cell.is_string()).then(|| References::Texts(vec![cell.to_string()]))
+        };
+        let found = scores
+            .iter()
+            .filter_map(|it| self.references(it, &Value::Null).unwrap_or_else(|_| as_json(it)));
         let shortest = found.filter_map(|references| match references {
             References::Texts(texts) => texts.into_iter().min_by_key(String::len),
             References::Labels(set) => Some(set.to_string()),

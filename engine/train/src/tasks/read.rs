@@ -14,8 +14,9 @@ use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::defaults::EvalDefaults;
-use fleetune_shared::recipe::settings::scorer::HasScorers;
-use fleetune_shared::recipe::settings::text_score::TextScore;
+use fleetune_shared::recipe::reward::Builtin;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
+use fleetune_shared::recipe::settings::text_score::{TextMeasure, TextScore};
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::{ModelSpec, Notice};
@@ -117,6 +118,16 @@ fn refuse_stray_text(item: &Item, warning: &str) -> Result<(), String> {
         "{}; to measure plain text, keep only the column `text`",
         Notice::from_line(warning).as_warning().unwrap_or(warning)
     ))
+}
+
+/// Returns a comparison that reads the expected answers of `scorer`, if a `column` of its own has them.
+fn own_column(scorer: &Scorer) -> Option<TextScore> {
+    let column = match &scorer.kind {
+        ScorerKind::Judge(judge) => judge.column.clone()?,
+        ScorerKind::Builtin(Builtin::ExactMatch { column, .. }) => column.clone(),
+        _ => return scorer.text_score().filter(|it| it.column.is_some()).cloned(),
+    };
+    Some(TextScore { measure: TextMeasure::NormalizedMatch, column: Some(column) })
 }
 
 fn hash_of(columns: &Row) -> String {
@@ -228,9 +239,8 @@ impl TaskSet {
             Ok(item)
         };
         let own_columns = Vec::from_iter(
-            (options.eval_scorers().iter().filter_map(|it| it.text_score()))
-                .filter(|it| options.limit_follows_answers && it.column.is_some())
-                .cloned(),
+            (options.eval_scorers().iter().filter_map(own_column))
+                .filter(|_| options.limit_follows_answers),
         );
         let mut notes = source.for_each(read, |mut item| {
             item.own_reference = item.longest_reference(&own_columns);

@@ -96,15 +96,20 @@ fn bleu_is_that_of_the_corpus_and_rouge_a_mean() {
 #[test]
 fn a_long_text_in_the_column_of_a_scorer_raises_the_limit() {
     let (folder, long) = (tempfile::tempdir().unwrap(), "No, ".repeat(90));
-    let rows = written(folder.path(), &[json!({"question": "Wet?", "answer": "No", "gold": long})]);
-    let is_long = [json!("chrf"), json!({"chrf": "gold"})].map(|scorer| {
+    let row = json!({"question": "Wet?", "answer": "No", "gold": long, "nested": {"text": long}});
+    let rows = written(folder.path(), &[row]);
+    let judge =
+        |column: &str| json!({"judge": {"model": "job:1", "rubric": "Right?", "column": column}});
+    let exact = json!({"name": "gold_match", "exact_match": {"column": "gold"}});
+    let scorers = [json!("chrf"), json!({"chrf": "gold"}), exact, judge("gold"), judge("nested")];
+    let is_long = scorers.map(|scorer| {
         let mut options = EvalOptions::default();
         options.limit_follows_answers = true;
         set_scorers(&mut options, ScorerList::read(vec![scorer]).unwrap());
         let tasks = TaskSet::preview(&rows, &Prompting::default(), &options);
         tasks.unwrap().may_expect_more_than(64)
     });
-    assert_eq!(is_long, [false, true]);
+    assert_eq!(is_long, [false, true, true, true, true]);
 }
 
 #[test]
