@@ -32,7 +32,7 @@ pub(super) struct Encoded {
     /// Limit of its answer, if long expected answers have raised the usual one.
     pub(super) raised_limit: Option<usize>,
     /// Whether it is a training row whose expected answer exceeds the limit, and is free text such as an essay or
-    /// has scorers. If no answer fits, such rows get no `exact_match`, which would be 0 for every model.
+    /// has scorers. No model gets an `exact_match` for such a row.
     pub(super) may_stay_unjudged: bool,
     /// Rules by which it is scored otherwise than before version 0.8.0.
     pub(super) corrections: BTreeSet<Correction>,
@@ -165,9 +165,10 @@ impl Encoded {
         self.item.is_training_row && self.is_cut_off()
     }
 
-    /// Takes a row that may stay unjudged out of `exact_match`. Its answer is then generated only for scorers.
+    /// Takes a row that may stay unjudged out of `exact_match`, or a short one among essays, whose score would pass
+    /// for that of the file. Its answer is then generated only for scorers.
     pub(super) fn leave_unjudged(&mut self) {
-        if self.may_stay_unjudged {
+        if self.may_stay_unjudged || self.item.is_training_row && self.item.limit_follows_answer {
             self.corrections.remove(&Correction::LongAnswers);
             self.item.is_only_scored = self.item.is_scored;
             if !self.item.is_scored {

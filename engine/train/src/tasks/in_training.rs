@@ -71,7 +71,7 @@ fn require_metric<'a>(
         return Err(EngineError::input(format!(
             "the rows of `eval_tasks` give `{}`, but not `{metric}`; choose one of these metrics, or add rows \
              with `choices` for accuracy, or with `answer` or `pattern` for exact match, which training rows give \
-             if an answer fits `eval_max_new_tokens`{}",
+             if most answers fit `eval_max_new_tokens`{}",
             Vec::from_iter(measured.into_keys()).join("`, `"),
             advice.map(|it| format!("; {it}")).unwrap_or_default()
         )));

@@ -27,9 +27,10 @@ pub(super) struct Workload {
     pub(super) units: usize,
     /// Tokens of the longest task with its answer.
     pub(super) tokens_max: usize,
-    /// Whether `exact_match` has a row other than long free text. Without any, as for essays, it is not measured:
-    /// it would be 0 for every model and every limit, replace the loss as the main score, and cost an answer to each row.
-    pub(super) has_exact_match: bool,
+    /// Rows for `exact_match` other than long free text.
+    matchable: usize,
+    /// Rows of long free text that would each get a higher limit for it.
+    essays: usize,
     pub(super) corrections: BTreeSet<Correction>,
     /// Whether a row has a higher token limit than the usual one.
     pub(super) has_raised_limits: bool,
@@ -58,7 +59,7 @@ impl Workloads {
     }
 
     pub(super) fn finish(self) -> Workload {
-        if self.judged.has_exact_match { self.judged } else { self.unjudged }
+        if self.judged.has_exact_match() { self.judged } else { self.unjudged }
     }
 }
 
@@ -79,7 +80,9 @@ impl Workload {
         self.answers += answers;
         self.units += 2 * answers + task.measured().count();
         self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
-        self.has_exact_match |= is_judged && !task.may_stay_unjudged;
+        self.matchable += usize::from(is_judged && !task.may_stay_unjudged);
+        self.essays +=
+            usize::from(is_judged && task.may_stay_unjudged && task.item.limit_follows_answer);
         self.corrections.extend(&task.corrections);
         self.tokens_needed = self.tokens_needed.max(task.tokens_needed.unwrap_or(0));
         self.has_raised_limits |= task.raised_limit.is_some();
@@ -93,9 +96,15 @@ impl Workload {
         }
     }
 
+    /// Returns whether `exact_match` is measured. If most rows are essays, it would be near 0 for every model,
+    /// replace the loss as the main score, and cost a long answer to each row.
+    fn has_exact_match(&self) -> bool {
+        self.matchable >= self.essays.max(1)
+    }
+
     /// Prepares one of its tasks for the measurement.
     pub(super) fn restrict(&self, task: &mut Encoded) {
-        if !self.has_exact_match {
+        if !self.has_exact_match() {
             task.leave_unjudged();
         }
     }

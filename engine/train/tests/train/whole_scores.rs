@@ -197,6 +197,16 @@ fn a_long_expected_answer_raises_the_limit_of_its_row() {
 }
 
 #[test]
+fn a_short_answer_among_essays_starts_no_generation_unless_the_limit_is_fixed() {
+    let rows = [taught("Yes"), taught(&"No.\n".repeat(12)), taught(&"Yes.\n".repeat(12))];
+    for follows in [true, false] {
+        let found = Evaluated::of(None, &rows, json!({"limit_follows_answers": follows}));
+        assert_eq!(found.read("answers.jsonl").is_empty(), follows);
+        assert_eq!(found.score("exact_match").is_none(), follows);
+    }
+}
+
+#[test]
 fn a_training_raises_the_limit_unless_a_key_or_its_edition_fixes_it() {
     let rows = lines(&[json!({"question": "Wet?", "answer": "No, ".repeat(40)})]);
     for (limit, edition, is_cut) in [(None, 2, false), (Some(64), 2, true), (None, 1, true)] {
