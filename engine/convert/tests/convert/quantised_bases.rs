@@ -141,6 +141,13 @@ fn an_adapter_of_peft_does_not_cross_from_an_original_to_awq() {
     let of_peft = fixture("quantised/dense.init");
     let refused = merged(&fixture("quantised/dense-awq-sym/model"), &of_peft);
     assert!(refused.unwrap_err().to_string().contains("only one is in AWQ"));
+
+    let (trained, folder) = (adapter::load(&of_peft).unwrap(), tempdir().unwrap());
+    for (format, is_other) in [("awq", true), ("gptq", false)] {
+        let config = fixture(&format!("quantised/dense-{format}-sym/model/config.json"));
+        std::fs::write(folder.path().join("config.json"), std::fs::read(config).unwrap()).unwrap();
+        assert_eq!(trained.configured_base_mismatch(folder.path()).unwrap().is_some(), is_other);
+    }
 }
 
 #[test]

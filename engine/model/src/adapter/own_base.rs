@@ -1,12 +1,13 @@
 //! The rule by which an adapter meets only the base that it was trained on.
 
-use std::ffi::OsStr;
 use std::fmt;
 use std::fs::File;
 use std::path::Path;
 
 use fleetune_compute::tensor::slices;
 use fleetune_spec::model_spec::ModuleSpec;
+use fleetune_spec::model_spec::packed::blocks::has_packed_weights;
+use fleetune_spec::model_spec::packed::{PackedConfig, PackedLayout};
 
 use super::disk::{TENSORS, load};
 use super::{Adapter, Layer, LoraLayer};
@@ -16,8 +17,15 @@ use crate::{EngineError, ModelFingerprint, Result, WeightFiles, spec_of};
 /// File in which a merge records the hashes of its inputs.
 pub const MERGE_RECORD: &str = "origin.json";
 
-/// Words by which the name of a model announces 4-bit integers.
-const PACKED_WORDS: [&str; 7] = ["awq", "w4a", "int4", "4bit", "4-bit", "quant", "compressed"];
+/// Folder of the model in every job. It tells nothing, so the client judges an adapter before it submits or
+/// registers it.
+const JOB_FOLDER: &str = "model";
+/// Words by which the name of a model announces AWQ or compressed-tensors.
+const RESCALED_WORDS: [&str; 3] = ["awq", "w4a", "compressed"];
+/// Words that announce 4-bit integers of any library.
+const PACKED_WORDS: [&str; 4] = ["int4", "4bit", "4-bit", "quant"];
+/// Words that announce a library which rescales nothing.
+const UNSCALED_WORDS: [&str; 2] = ["gptq", "bnb"];
 
 /// Reason why a model is not the base of an adapter. Its text names no path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +45,8 @@ impl fmt::Display for OtherBase {
             Self::OwnMerge => "this model has the adapter merged in, and would apply it twice",
             Self::Rescaled => {
                 "of this model and the adapter's `base_model_name_or_path`, only one is in AWQ or \
-                 compressed-tensors, which rescale channels"
+                 compressed-tensors, which rescale channels (if this is its base, write the model's name \
+                 there, in adapter_config.json)"
             }
         })
     }
@@ -58,7 +67,7 @@ impl Adapter {
             return Ok(Some(OtherBase::OwnMerge));
         }
         let Some(own) = self.base() else {
-            return Ok(self.other_base_by_name(model, &WeightFiles::open(model)?));
+            return Ok(self.other_base_by_name(model, is_rescaled(&WeightFiles::open(model)?)));
         };
         let found = match identity {
             Some(known) => &*known,
@@ -95,16 +104,27 @@ impl Adapter {
         let found = match self.base() {
             _ if self.is_in_merge_record(model)? => Some(OtherBase::OwnMerge),
             Some(own) => (!own.may_match(files)?).then_some(OtherBase::Weights),
-            None => self.other_base_by_name(model, files),
+            None => self.other_base_by_name(model, is_rescaled(files)),
         };
         Ok(found.map(|why| self.describe(why, model)))
     }
 
+    /// Returns [`Self::base_mismatch`] if the configuration of `model`, whose weights are elsewhere, shows it.
+    ///
+    /// # Errors
+    /// If the configuration cannot be read.
+    pub fn configured_base_mismatch(&self, model: &Path) -> Result<Option<String>> {
+        if self.base().is_some() {
+            return Ok(None);
+        }
+        let found = self.other_base_by_name(model, is_configured_rescaled(model)?);
+        Ok(found.map(|why| self.describe(why, model)))
+    }
+
     /// Judges an adapter without a fingerprint, such as one of PEFT.
-    fn other_base_by_name(&self, model: &Path, files: &WeightFiles) -> Option<OtherBase> {
+    fn other_base_by_name(&self, model: &Path, is_rescaled: bool) -> Option<OtherBase> {
         // An adapter that was not read from a file is yet to be trained, and will have a fingerprint.
         let name = self.folder.as_ref().and(self.config().base_model_name_or_path.as_deref())?;
-        let is_rescaled = files.checkpoint().is_some_and(Checkpoint::may_be_rescaled);
         crosses_rescaling(name, model, is_rescaled).then_some(OtherBase::Rescaled)
     }
 
@@ -172,19 +192,48 @@ pub fn require_own_base(mismatch: Option<String>) -> Result<()> {
 /// Returns whether only one of the model with this `name` and the one at `model` is rescaled. The name
 /// is never opened, because it may come from another machine.
 fn crosses_rescaling(name: &str, model: &Path, is_rescaled: bool) -> bool {
-    let Some(last) = Path::new(name).file_name().and_then(OsStr::to_str) else { return false };
-    // The hub's cache has `ORG/NAME` in a folder `models--ORG--NAME`.
-    let cached = format!("--{last}");
-    let is_named_model =
-        model.ends_with(last) || model.iter().any(|part| part.to_string_lossy().ends_with(&cached));
-    if is_named_model {
+    let Some((named, found)) = title_of(Path::new(name)).zip(title_of(model)) else { return false };
+    if found == named || found == JOB_FOLDER {
         return false;
     }
-    if is_rescaled {
-        let name = name.to_lowercase();
-        return !PACKED_WORDS.iter().any(|word| name.contains(word));
+    if is_rescaled { !may_name_rescaled(&named) } else { named.contains("awq") }
+}
+
+/// Returns the part of a name or a path that tells models apart, in lower case. A copy under its hash and a name
+/// such as `job:7` have none.
+fn title_of(path: &Path) -> Option<String> {
+    let parts = Vec::from_iter(path.iter().rev().map(|it| it.to_string_lossy().to_lowercase()));
+    // The hub's cache has `ORG/NAME` in a folder `models--ORG--NAME`.
+    if let Some(cached) = parts.iter().find(|it| it.starts_with("models--")) {
+        return cached.rsplit("--").next().map(str::to_owned);
     }
-    last.to_lowercase().contains("awq")
+    let last = parts.first()?;
+    if let Some(parent) = parts.get(1).filter(|it| last == JOB_FOLDER && may_name_rescaled(it)) {
+        return Some(parent.clone());
+    }
+    let is_hash = last.len() >= 32 && last.bytes().all(|it| it.is_ascii_hexdigit());
+    (!is_hash && !last.contains(':')).then(|| last.clone())
+}
+
+fn may_name_rescaled(title: &str) -> bool {
+    let has = |words: &[&str]| words.iter().any(|word| title.contains(*word));
+    has(&RESCALED_WORDS) || has(&PACKED_WORDS) && !has(&UNSCALED_WORDS)
+}
+
+fn is_rescaled(files: &WeightFiles) -> bool {
+    files.checkpoint().is_some_and(Checkpoint::may_be_rescaled)
+}
+
+/// Returns whether the configuration of `model` has 4-bit integers that may be rescaled.
+fn is_configured_rescaled(model: &Path) -> Result<bool> {
+    if !has_packed_weights(&spec_of(model)?) {
+        return Ok(false);
+    }
+    let path = model.join("config.json");
+    let text = std::fs::read_to_string(&path).map_err(|e| EngineError::io(&path, e))?;
+    let packed = PackedConfig::from_hf_config(&text)
+        .map_err(|why| EngineError::input(format!("{}: {why}", path.display())))?;
+    Ok(packed.is_some_and(|it| !matches!(it.layout, PackedLayout::Gptq { .. })))
 }
 
 #[cfg(test)]
@@ -202,6 +251,17 @@ mod tests {
             ("./base", "/data/base", true, false),
             ("awq-study/llama", "copy", false, false),
             ("", "copy", true, false),
+            ("lab/Native", "copy", true, true),
+            ("lab/Native", "jobs/7/model", true, false),
+            ("lab/Native", "results/0123456789abcdef0123456789abcdef", true, false),
+            ("lab/Llama-AWQ-8bit", "jobs/7/model", false, false),
+            ("base:7", "copy", true, false),
+            ("./model", "copy", true, true),
+            ("dense", "dense-awq/model", true, true),
+            ("Qwen/Qwen3-8B-GPTQ-Int4", "Qwen3-8B-AWQ", true, true),
+            ("unsloth/Qwen3-8B-bnb-4bit", "Qwen3-8B-AWQ", true, true),
+            ("/home/quant/Qwen3-8B", "Qwen3-8B-AWQ", true, true),
+            ("hub/models--Qwen--Qwen3-8B-AWQ/snapshots/1", "Qwen3-8B", false, true),
         ] {
             assert_eq!(crosses_rescaling(name, Path::new(model), is_rescaled), crosses, "{name}");
         }

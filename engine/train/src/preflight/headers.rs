@@ -141,8 +141,9 @@ impl AdapterSource for Base<'_> {
     }
 
     fn base_mismatch(&self, adapter: &Adapter) -> Result<Option<String>> {
-        self.files
-            .as_ref()
-            .map_or(Ok(None), |files| adapter.sampled_base_mismatch(self.path, files))
+        match &self.files {
+            Some(files) => adapter.sampled_base_mismatch(self.path, files),
+            None => adapter.configured_base_mismatch(self.path),
+        }
     }
 }

@@ -49,9 +49,12 @@ impl Upload {
         let mut base_name = String::new();
         if let Some(folder) = &adapter {
             let loaded = fleetune_model::adapter::load(folder)?;
-            if fleetune_model::has_weights(&model.path)?
-                && let Some(why) = loaded.base_mismatch(&model.path)?
-            {
+            let mismatch = if fleetune_model::has_weights(&model.path)? {
+                loaded.base_mismatch(&model.path)?
+            } else {
+                loaded.configured_base_mismatch(&model.path)?
+            };
+            if let Some(why) = mismatch {
                 return Err(
                     Failure::new("input", why).hint("name the adapter's own base with --base")
                 );
