@@ -19,6 +19,10 @@ use crate::context::Context;
 use crate::hub::with_hub;
 use crate::output::{Output, Progress, sanitize_line};
 
+/// Name of a version's own file of prompts, in a cached copy that has the private one of its job in that place.
+/// Jobs get this one, because their readers may not be those of the version's job.
+pub(super) const PUBLIC_PROMPTS_FILE: &str = "trained_prompts.public";
+
 /// Longest pause between two questions about a download of the coordinator.
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// Pauses between those questions, which double.

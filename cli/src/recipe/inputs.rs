@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::hub_model::ModelSource;
+use super::hub_model::{ModelSource, PUBLIC_PROMPTS_FILE};
 use super::packed_rows::packed_rows;
 use crate::Failure;
 
@@ -118,8 +118,14 @@ impl InputFile {
 
     /// Returns the hashes of the prompts that the weights in `folder` were trained on, if it has them.
     fn of_trained_prompts(role: InputRole, folder: &Path) -> Option<Result<Self, Failure>> {
-        let path = folder.join(TRAINED_PROMPTS_FILE);
-        path.is_file().then(|| Self::new(role, path, None))
+        let paths = [PUBLIC_PROMPTS_FILE, TRAINED_PROMPTS_FILE].map(|name| folder.join(name));
+        let path = paths.into_iter().find(|path| path.is_file())?;
+        Some(Self::new(role, path, Some(TRAINED_PROMPTS_FILE.into())))
+    }
+
+    /// Returns the folder with the private hashes of a version's prompts, if this file stands for them.
+    pub(crate) fn folder_of_private_prompts(&self) -> Option<&Path> {
+        self.path.parent().filter(|_| self.path.ends_with(PUBLIC_PROMPTS_FILE))
     }
 
     /// Returns the files of a slot with rows or tasks, in reading order. With `for_job`, rows with images

@@ -10,11 +10,11 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
-use fleetune_shared::{ArtifactFile, ArtifactKind, JobId, JobRef};
+use fleetune_shared::{ArtifactFile, ArtifactKind, FileName, JobId, JobRef};
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
-use super::hub_model::{self, ModelSource};
+use super::hub_model::{self, ModelSource, PUBLIC_PROMPTS_FILE};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
@@ -146,11 +146,13 @@ pub(crate) async fn source_of_version(
 ) -> Result<ModelSource, Failure> {
     let ModelVersion { weights, origin, .. } = &version.version;
     let (client, mut own) = (context.client()?, weights.artifact());
-    // The version withholds its prompts, but the readers of its job have them.
+    // The version withholds its prompts, but the readers of its job have them on their own machines.
     if let Some(withheld) = own.files.iter_mut().find(|it| it.name.as_str() == TRAINED_PROMPTS_FILE)
         && let Some(prompts) = Box::pin(trained_prompts_of(&client, origin.job)).await?
     {
-        *withheld = prompts;
+        let name = FileName::try_from(PUBLIC_PROMPTS_FILE.to_owned()).expect("the name is valid");
+        let public = ArtifactFile { name, ..std::mem::replace(withheld, prompts) };
+        own.files.push(public);
     }
     if own.kind == ArtifactKind::Model {
         return stored_base(context, &own.files, &origin.name, &[], files).await;

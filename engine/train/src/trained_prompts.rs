@@ -46,6 +46,12 @@ struct Stage {
     hashes: Vec<ShortHash>,
 }
 
+impl Stage {
+    fn is_withheld(&self) -> bool {
+        self.salt == [0; 32]
+    }
+}
+
 fn salted(salt: &[u8; 32], prompt: PromptId) -> ShortHash {
     let hash = blake3::keyed_hash(salt, &prompt.0.to_le_bytes());
     std::array::from_fn(|i| hash.as_bytes()[i])
@@ -113,12 +119,21 @@ impl TrainedPrompts {
     /// Returns whether a registered version is among the trainings. A version keeps one stage without a salt in place
     /// of its prompts.
     pub(crate) fn are_withheld(&self) -> bool {
-        self.stages.iter().any(|stage| stage.salt == [0; 32])
+        self.stages.iter().any(Stage::is_withheld)
     }
 
     /// Returns whether a prompt or an image is among them.
     pub(crate) fn has(&self, prompt: PromptId) -> bool {
         self.stages.iter().any(|it| it.hashes.binary_search(&salted(&it.salt, prompt)).is_ok())
+    }
+
+    /// Returns those of them that are among `prompts`, without a trace of the others.
+    pub(crate) fn among(self, prompts: impl Iterator<Item = PromptId>) -> Self {
+        // A file needs a hash.
+        let mut few = Self::of(prompts.filter(|it| self.has(*it)).chain([PromptId::default()]));
+        let stages = self.stages.into_iter().filter(Stage::is_withheld).collect();
+        few.append(Self { stages, is_partial: self.is_partial });
+        few
     }
 
     /// Counts the `rows` whose prompt or image is among them.
@@ -229,6 +244,13 @@ mod tests {
         assert!(!continued.are_withheld());
         continued.append(withheld);
         assert!(continued.are_withheld());
+    }
+
+    #[test]
+    fn the_part_for_some_rows_does_not_depend_on_other_prompts() {
+        let [few, same] = [1..5, 3..5].map(|it| of(it).among((3..9).map(PromptId)));
+        assert_eq!([2, 3, 5].map(|it| few.has(PromptId(it))), [false, true, false]);
+        assert_eq!(few, same);
     }
 
     #[test]

@@ -245,6 +245,15 @@ fn trained_rows_are_left_out_for_a_job_its_version_and_its_base() {
         }
     }
     assert_eq!(run(sandbox, "eval job:1 --data test.jsonl --keep-trained-rows")[0]["rows"], 2);
+
+    // The readers of a job that names the version may not be those of job 1.
+    write_recipe(sandbox, "two.yaml", json!({"init_adapter": "model:tone"}));
+    run(sandbox, "submit two.yaml --wait");
+    run(sandbox, "adapters pull 1 --out first");
+    let private = fs::read(sandbox.folder().join("first/trained_prompts.hashes")).unwrap();
+    let private = blake3::hash(&private).to_string();
+    let has_them = [2, 3, 5].map(|id| sandbox.show(id)["inputs"].to_string().contains(&private));
+    assert_eq!(has_them, [true, false, false]);
 }
 
 #[test]

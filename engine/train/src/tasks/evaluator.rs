@@ -52,7 +52,7 @@ const CHUNK_TASKS_PER_SEQUENCE: usize = 16;
 const LIMIT_KEY: &str = "`--max-new-tokens` (in a stage, `max_new_tokens`)";
 
 /// Note about weights whose trained prompts are not at hand.
-const WITHHELD: &str = "a registered model shows its training rows only to the readers of its job, so test \
+const WITHHELD: &str = "a registered model hides its training rows from other users and from jobs that continue it, so test \
     rows are not compared with them; make sure that the model was not trained on these rows";
 
 /// An adapter, or the base alone, with the tasks as it is asked them.

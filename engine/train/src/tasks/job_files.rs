@@ -9,10 +9,13 @@ use fleetune_shared::job_folder::encoder_beside;
 use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 use fleetune_shared::recipe::validate::scorers::ScorerList;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::options::EvalOptions;
+use super::read::TaskSet;
+use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Result};
 
 /// Writes the data files of `options` into `folder`, and returns each path with its name among the
@@ -31,6 +34,16 @@ pub fn write_option_files(
     }
     files.extend(options.template.clone().map(|path| (path, EvalFile::Template.name())));
     Ok(files)
+}
+
+/// Writes into `folder` those hashes of prompts beside `weights` that belong to the rows of `tasks`, and returns
+/// the file. It tells the readers of the evaluation only what its result does.
+///
+/// # Errors
+/// If the hashes cannot be read or written.
+pub fn write_learned_among(weights: &Path, tasks: &TaskSet, folder: &Path) -> Result<PathBuf> {
+    TrainedPrompts::read([weights])?.among(tasks.row_ids.all()).write(folder)?;
+    Ok(folder.join(TRAINED_PROMPTS_FILE))
 }
 
 impl EvalOptions {

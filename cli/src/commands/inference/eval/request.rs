@@ -19,7 +19,7 @@ use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
 use fleetune_shared::{Input, InputRole, InputSlot, JobSpec};
 use fleetune_train::tasks::fewshot_draw::draw_examples;
 use fleetune_train::tasks::images::task_tokens;
-use fleetune_train::tasks::job_files::write_option_files;
+use fleetune_train::tasks::job_files::{write_learned_among, write_option_files};
 use fleetune_train::tasks::options::{file_options, requested_prompting, set_scorers};
 use fleetune_train::tasks::read::file_options_of;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
@@ -155,6 +155,13 @@ impl EvalRequest {
         scratch: &Path,
     ) -> Result<JobSpec, Failure> {
         let EvalWeights { mut measured, mut files, is_adapter, scorer_inputs } = weights;
+        for file in &mut files {
+            if let Some(private) = file.folder_of_private_prompts() {
+                let out = tempfile::tempdir_in(scratch).map_err(|it| Failure::io(scratch, &it))?;
+                let path = write_learned_among(private, tasks, &out.keep())?;
+                *file = InputFile::new(file.role, path, None)?;
+            }
+        }
         // A job has the option only where it can change a score. The results of tools count as answers.
         let mut options = self.options.clone();
         options.limit_follows_answers &=
