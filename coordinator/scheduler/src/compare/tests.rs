@@ -445,6 +445,21 @@ fn the_record_of_validation_rows_decides_where_all_runs_have_one() {
     assert_eq!([Some(1), Some(2), None].map(|it| is_warned(limited(), it)), [false, true, true]);
 }
 
+#[test]
+fn equal_places_of_validation_rows_do_not_rank_jobs_of_two_editions() {
+    let of_edition = |id, edition: u64| {
+        let mut run = run(id, json!({"defaults_edition": edition}), &[1.0]);
+        let files = vec![data("validation_rows.json", 1).file];
+        let kind = fleetune_shared::ArtifactKind::Adapter;
+        run.job.artifact = Some(fleetune_shared::Artifact { kind, step: 10, files });
+        run
+    };
+    assert!(compared(&[of_edition(1, 1), of_edition(2, 1)]).is_ranked());
+    let found = compared(&[of_edition(1, 1), of_edition(2, 2)]);
+    assert!(!found.is_ranked());
+    assert!(found.warnings.iter().any(|it| it.contains("`defaults_edition`")), "{found:?}");
+}
+
 /// Returns a result with the record of these corrections; `None` for one of an earlier version.
 fn scored_by(corrections: Option<&[Correction]>) -> Option<fleetune_shared::Artifact> {
     let file = |corrections: &[Correction]| {

@@ -126,6 +126,9 @@ impl<'a> Training<'a> {
             all.insert(Aspect::Rows, Condition::exactly(left_out));
         } else {
             all.insert(Aspect::Rows, self.validation_rows());
+            // The record has only the places of rows. Editions make other prompts and answers of them.
+            let edition = self.recipe.map(|it| json!(it.keys().edition()));
+            all.extend([setting("defaults_edition", edition)]);
         }
         if kind == Kind::Loss || metric == "eval_tasks_loss" {
             all.extend([setting(TOKENIZER, self.tokenizer().map(|it| json!(it)))]);
