@@ -49,11 +49,15 @@ impl Standings {
         Self { results, seeds, goal: sweep.goal, is_comparable: sweep.is_comparable() }
     }
 
-    /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
+    /// Returns the groups of seeds, best first if they are comparable; none if the sweep ranks single trials.
     #[must_use]
     pub fn groups(&self) -> Vec<TrialGroup> {
-        self.seeds
-            .map_or_else(Vec::new, |seeds| TrialGroup::ranked(&self.results, seeds, self.goal))
+        let Some(seeds) = self.seeds else { return Vec::new() };
+        let mut groups = TrialGroup::ranked(&self.results, seeds, self.goal);
+        if !self.is_comparable {
+            groups.sort_by_key(|it| it.trials.start);
+        }
+        groups
     }
 
     /// Returns the complete trials or groups, best first. Of equal ones, the earlier is ahead.
@@ -99,6 +103,12 @@ impl SweepView {
         is_comparable(self.note.as_deref())
     }
 
+    /// Replaces its note by that for other users, which still says if it has no winner.
+    pub fn hide_note(&mut self) {
+        let start = if self.is_comparable() { String::new() } else { format!("{UNLIKE_ROWS}; ") };
+        self.note = Some(start + Self::PRIVATE_NOTE);
+    }
+
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
     #[must_use]
     pub fn seed_groups(&self) -> Vec<TrialGroup> {
@@ -121,10 +131,12 @@ impl SweepView {
         self.seed_groups().into_iter().map(json).collect()
     }
 
-    /// Returns the indices of the trials, best first. Those of a group keep the order of their seeds.
+    /// Returns the indices of the trials, best first. Those of a group keep the order of their seeds,
+    /// and those that are not comparable the order in which they began.
     #[must_use]
     pub fn ranked(&self) -> Vec<usize> {
         match self.mean_over_seeds {
+            None if !self.is_comparable() => (0..self.trials.len()).collect(),
             None => single_trials(self),
             Some(_) => self.seed_groups().into_iter().flat_map(|group| group.trials).collect(),
         }
@@ -257,6 +269,17 @@ mod tests {
             "trials": Vec::from_iter(trials), "importance": [], "mean_over_seeds": seeds,
         });
         serde_json::from_value::<SweepView>(sweep).unwrap().with_best()
+    }
+
+    #[test]
+    fn trials_that_are_not_comparable_have_no_order_also_for_other_users() {
+        for seeds in [None, Some(2)] {
+            let mut sweep = sweep(seeds, &[0.25, 0.5, 0.75, 1.0].map(|it| (Some(it), 1.0)));
+            sweep.note = Some(format!("{UNLIKE_ROWS}; a remedy"));
+            sweep.hide_note();
+            assert!(sweep.is_private() && sweep.best().is_none());
+            assert_eq!(sweep.ranked(), [0, 1, 2, 3]);
+        }
     }
 
     #[test]

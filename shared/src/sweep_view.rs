@@ -111,13 +111,13 @@ pub struct SweepView {
 }
 
 impl SweepView {
-    /// Note of another user's sweep, whose trials lack their values and results.
+    /// End of the note of another user's sweep, whose trials lack their values and results.
     pub const PRIVATE_NOTE: &str = "only its owner and admins see its values and results";
 
     /// Whether the view lacks what only the owner may see.
     #[must_use]
     pub fn is_private(&self) -> bool {
-        self.note.as_deref() == Some(Self::PRIVATE_NOTE)
+        self.note.as_deref().is_some_and(|it| it.ends_with(Self::PRIVATE_NOTE))
     }
 
     /// Returns the view of a grid whose other fields are empty.

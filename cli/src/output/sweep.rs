@@ -275,7 +275,7 @@ impl SweepTable {
         if self.sweep.seed_groups().iter().any(|group| !group.is_complete) {
             ranking += "; groups that lack a seed come last";
         }
-        lines.push(ranking);
+        lines.extend(self.sweep.is_comparable().then_some(ranking));
         lines.extend(self.pruning_line().filter(|_| is_full));
         if is_full && !self.sweep.importance.is_empty() {
             let one = |(key, part): &(String, f64)| {
@@ -436,7 +436,8 @@ impl Show for SweepTable {
         if has_ended && !groups.is_empty() && is_complete {
             return groups + &summary;
         }
-        let most = if has_ended { BRIEF_TRIALS_MAX } else { usize::MAX };
+        let has_top = has_ended && self.sweep.is_comparable();
+        let most = if has_top { BRIEF_TRIALS_MAX } else { usize::MAX };
         let more = match self.sweep.trials.len().saturating_sub(most) {
             0 => String::new(),
             count => format!("\n{}; --verbose lists all", quantity(count as u64, "more trial")),
@@ -594,6 +595,14 @@ mod tests {
         let typed = |json: Value| json["trials"][2]["typed_values"]["system_prompt"].clone();
         assert_eq!(typed(table.json()), 7);
         assert_eq!(typed(table.detailed_json(&details)), "7");
+    }
+
+    #[test]
+    fn a_sweep_without_a_winner_claims_no_ranking() {
+        let mut table = views::sweep();
+        table.sweep.note = Some(fleetune_shared::sweep_ranking::UNLIKE_ROWS.into());
+        let text = table.table(Style::PLAIN);
+        assert!(text.contains("no winner: ") && !text.contains("ranked by"), "{text}");
     }
 
     #[test]

@@ -125,8 +125,8 @@ fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial
             false => Marker::Ring,
         };
         let is_best = has_best && rank < group_size;
-        let colour =
-            if is_best { BEST } else { rank_colour(rank as f64 / view.trials.len() as f64) };
+        let share = if view.is_comparable() { rank as f64 / view.trials.len() as f64 } else { 0.5 };
+        let colour = if is_best { BEST } else { rank_colour(share) };
         Some(Trial { index, value: last.value.filter(|it| it.is_finite())?, marker, colour })
     };
     view.ranked().into_iter().enumerate().rev().filter_map(trial).collect()

@@ -227,6 +227,7 @@ With `limit`, it is one page of sweeps that have `trials_begun` in place of thei
             rule: read("see sweeps"),
             text: "\
 The reply has `sweep`, `ranked`, `jobs`, `curves`, `idle_keys` and `warnings`.
+If `comparable` is `false`, the sweep has no winner, and `ranked` has the trials in the order in which they began.
 Each trial of `sweep` also has `status`, its word in tables.
 For its owner and admins, `settings` has `priority` and `max_concurrent`.",
         },

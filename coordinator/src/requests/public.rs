@@ -248,7 +248,7 @@ pub(super) fn sweep(mut sweep: SweepView, is_shared: impl Fn(&TrialView) -> bool
         can_retry,
         idle_keys,
         best_warnings,
-        note,
+        note: _,
         importance,
     } = &mut sweep;
     *can_retry = None;
@@ -269,8 +269,8 @@ pub(super) fn sweep(mut sweep: SweepView, is_shared: impl Fn(&TrialView) -> bool
         stopped_trials.clear();
         *trials = trials.iter().map(trial).collect();
     }
-    *note = Some(SweepView::PRIVATE_NOTE.into());
     importance.clear();
+    sweep.hide_note();
     sweep
 }
 

@@ -436,7 +436,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         warnings.extend(sweep.warnings());
         Ok(json!({
             "sweep": shown, "ranked": ranked, "jobs": jobs, "curves": curves,
-            "idle_keys": idle, "warnings": warnings,
+            "comparable": sweep.is_comparable(), "idle_keys": idle, "warnings": warnings,
             "settings": sweep_settings(views, &sweep.name),
             "now_ms": views.coordinator.clock.now_ms(),
         }))

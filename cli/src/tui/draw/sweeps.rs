@@ -77,6 +77,7 @@ fn best(top: &Top, sweep: &SweepView, width: usize) -> Option<Line<'static>> {
         Some(value) => (value, sweep.best_values.clone()),
         // A single seed says nothing about the best mean.
         None if is_mean => return None,
+        None if !sweep.is_comparable() => return None,
         None => {
             let leader = &sweep.trials[*sweep.ranked().first()?];
             (leader.results.last()?.value?, effective_values(leader, idle_keys))

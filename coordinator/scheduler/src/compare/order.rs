@@ -163,8 +163,8 @@ fn best_first(a: &Row, b: &Row, metric: &Metric, loss_decides: bool) -> Ordering
 /// Gives a comparison of a sweep's trials by its metric the order of that sweep, which knows their
 /// rungs, numbers and groups of seeds. Jobs without a result there keep their order, at the end.
 pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepView) {
-    if !comparison.is_ranked() || comparison.metric != sweep.metric || comparison.goal != sweep.goal
-    {
+    let is_alike = comparison.metric == sweep.metric && comparison.goal == sweep.goal;
+    if !(comparison.is_ranked() && sweep.is_comparable() && is_alike) {
         return;
     }
     let ranked = sweep.ranked().into_iter().map(|index| &sweep.trials[index]);

@@ -38,6 +38,9 @@ pub fn ranked_sweep(state: &State, mut view: SweepView) -> SweepView {
             .and_then(|(file, search)| length_warning(file, search)),
     ];
     view.mean_over_seeds = seeds;
+    if !view.is_comparable() {
+        view.importance.clear();
+    }
     match sweep {
         Some(sweep) => view.ending = sweep_ending(state, sweep, view.losses.lost),
         // The first release stored a sweep only as a name on its jobs.

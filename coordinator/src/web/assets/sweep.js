@@ -7,7 +7,7 @@ import { fileName, trialName, variedPart, withoutSeed } from "./trials.js";
 const name = location.pathname.split("/").pop();
 const numeric = (text) => text !== undefined && text !== "" && !Number.isNaN(Number(text)) ? Number(text) : null;
 
-function draw({ sweep, ranked, jobs, curves, warnings }) {
+function draw({ sweep, ranked, comparable, jobs, curves, warnings }) {
   const rung = sweep.rungs.length - 1, last = (trial) => trial.results.at(-1);
   const order = ranked.map((index) => sweep.trials[index]), keys = [...new Set(sweep.trials.flatMap((trial) => Object.keys(trial.values)))].sort();
   const best = bestTrial(sweep), lossDecides = order.some((trial) => last(trial)?.eval_loss !== undefined);
@@ -22,12 +22,12 @@ function draw({ sweep, ranked, jobs, curves, warnings }) {
   };
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
 
-  const done = order.filter((trial) => !trial.excluded && last(trial) && last(trial).value !== null), good = new Set(done.slice(0, Math.ceil(done.length / 4)));
+  const done = order.filter((trial) => !trial.excluded && last(trial) && last(trial).value !== null), good = new Set(done.slice(0, comparable ? Math.ceil(done.length / 4) : 0));
   // Seeds share a line if they have seen equally much, so that a pruned one does not cut the others short.
   const lines = [...Map.groupBy(done, (trial) => JSON.stringify([withoutSeed(trial.values), seen(trial)])).values()], hasColours = lines.length <= COLOURS.length;
   const kindOfLine = (trials, i) => hasColours ? `${COLOURS[i]} held` : trials.includes(best) ? "best" : trials.some((trial) => good.has(trial)) ? "fair" : "dim";
   const kinds = new Map(lines.flatMap((trials, i) => trials.map((trial) => [trial, kindOfLine(trials, i)])));
-  const curveNote = [!hasColours && "blue: the best quarter", lines.length < done.length && BAND_NOTE].filter(Boolean).join("; ");
+  const curveNote = [!hasColours && comparable && "blue: the best quarter", lines.length < done.length && BAND_NOTE].filter(Boolean).join("; ");
   const jobCell = (trial) => html`${choiceBox(jobOf(trial))}${jobOf(trial) && !jobOf(trial).private ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : html`<span>${trial.job ?? "–"}</span>`}`;
   const table = partedTable("Table of trials", [
     { columns: [{ title: "Job", classes: "chooses", cell: jobCell }] },
@@ -40,7 +40,7 @@ function draw({ sweep, ranked, jobs, curves, warnings }) {
       { title: "Phase", classes: "nowrap", cell: (trial) => html`<span title="${trial.excluded}">${trial.status}${trial.excluded && jobOf(trial) && html`<span class="muted">, not ranked</span>`}</span>` }] },
   ], order, (trial) => html`data-id="${trial.job}"`);
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${loss(sweep.best_value)}`}</h1>
-      <p class="muted">${bestValues(sweep) && `${bestValues(sweep)}. `}${remarks && `The best is ${seeds ? "the " : ""}${remarks}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}<div id="outcome" aria-live="polite"></div></div>
+      <p class="muted">${bestValues(sweep) && `${bestValues(sweep)}. `}${remarks && `The best is ${seeds ? "the " : ""}${remarks}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours.${comparable && ` Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.`}</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}<div id="outcome" aria-live="polite"></div></div>
       <div class="actions" id="controls"></div></div><dl class="figures" id="progress"></dl><section id="study">${tested}</section>
     <div class="side trials"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2><span id="choice"></span></div>${table}</section>
     <div><section aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">Curves</h2><span class="muted small">${curveNote}</span></div><div id="tools"></div><div id="curves"></div></section>
