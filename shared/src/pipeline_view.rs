@@ -13,6 +13,9 @@ use crate::{PipelinePhase, StageView};
 pub struct PipelineView {
     /// Name.
     pub name: String,
+    /// Name for commands, as `tone:first`; only if a later pipeline was submitted under `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasting_name: Option<String>,
     /// Owner; empty if unknown.
     pub user: String,
     /// Phase.
@@ -49,6 +52,7 @@ impl PipelineView {
     pub fn new(name: String, phase: PipelinePhase) -> Self {
         Self {
             name,
+            lasting_name: None,
             user: String::new(),
             phase,
             submitted_ms: 0,
@@ -62,6 +66,12 @@ impl PipelineView {
             end_note: None,
             registered: None,
         }
+    }
+
+    /// Returns the name that means this pipeline in a command.
+    #[must_use]
+    pub fn name_in_command(&self) -> &str {
+        self.lasting_name.as_deref().unwrap_or(&self.name)
     }
 
     /// Returns the status of the pipeline in every view.

@@ -19,6 +19,9 @@ use crate::{JobId, RungResult, SweepPhase, TrialView};
 pub struct SweepView {
     /// Name.
     pub name: String,
+    /// Name for commands, as `tone:first`; only if a later sweep was submitted under `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasting_name: Option<String>,
     /// Owner; empty if unknown.
     pub user: String,
     /// `running`, `paused`, `ended` or `cancelled`.
@@ -125,6 +128,7 @@ impl SweepView {
     pub fn new(name: String, phase: SweepPhase) -> Self {
         Self {
             name,
+            lasting_name: None,
             user: String::new(),
             phase,
             note: None,
@@ -159,6 +163,12 @@ impl SweepView {
         }
     }
 
+    /// Returns the name that means this sweep in a command.
+    #[must_use]
+    pub fn name_in_command(&self) -> &str {
+        self.lasting_name.as_deref().unwrap_or(&self.name)
+    }
+
     /// Returns the status of the sweep in every view.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -180,6 +190,9 @@ pub fn final_result(sweep: &SweepView, trial: &TrialView) -> Option<RungResult> 
 pub struct SweepSummary {
     /// Name.
     pub name: String,
+    /// Name for commands, as `tone:first`; only if a later sweep was submitted under `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasting_name: Option<String>,
     /// Owner; empty if unknown.
     pub user: String,
     /// Phase.
@@ -252,6 +265,12 @@ pub struct SweepSummary {
 }
 
 impl SweepSummary {
+    /// Returns the name that means this sweep in a command.
+    #[must_use]
+    pub fn name_in_command(&self) -> &str {
+        self.lasting_name.as_deref().unwrap_or(&self.name)
+    }
+
     /// Returns the status of the sweep in every view.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -263,6 +282,7 @@ impl From<SweepView> for SweepSummary {
     fn from(sweep: SweepView) -> Self {
         Self {
             name: sweep.name,
+            lasting_name: sweep.lasting_name,
             user: sweep.user,
             phase: sweep.phase,
             submitted_ms: sweep.submitted_ms,

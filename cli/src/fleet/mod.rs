@@ -69,13 +69,11 @@ pub(crate) use selector::Selector;
 pub(crate) use submission::{
     FurtherStages, Started, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
-pub(crate) use sweep_name::{
-    lasting_sweep_name, pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name,
-};
+pub(crate) use sweep_name::{pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name};
 pub(crate) use user::{fleet_user, is_foreign};
 
 pub(crate) use fleetune_loopback::own_user;
 pub(crate) use version::{
     Version, find_version, reference_unless_job, version_of_base, version_unless_job,
 };
-pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, timed_out, wait};
+pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, rename_awaited, timed_out, wait};

@@ -10,7 +10,8 @@ use super::folders::scratch_folder;
 use crate::Failure;
 use crate::output::{Output, Progress, SweepTable, sanitize_line};
 
-fn not_found(sweep: &str, message: String) -> Failure {
+fn not_found(sweep: &SweepView, message: String) -> Failure {
+    let sweep = sweep.name_in_command();
     Failure::new("not_found", message)
         .hint(format!("`fleetune sweep show {sweep}` shows its trials"))
 }
@@ -18,7 +19,7 @@ fn not_found(sweep: &str, message: String) -> Failure {
 /// Returns the error for a sweep without a complete `noun`. Its hint names any unranked weights.
 pub(crate) async fn no_complete_trial(client: &Client, sweep: &SweepView, noun: &str) -> Failure {
     let name = &sweep.name;
-    let failure = not_found(name, format!("no {noun} of `{name}` is complete"));
+    let failure = not_found(sweep, format!("no {noun} of `{name}` is complete"));
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
     // Without the jobs, the hint to `sweep show` still leads to the same advice.
     let Ok(listed) = client.jobs(filter).await else { return failure };
@@ -50,7 +51,7 @@ pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobVi
     };
     client.job(best).await.map_err(|error| match error.code {
         ErrorCode::NotFound => {
-            not_found(name, format!("job {best}, the best of `{name}`, was removed"))
+            not_found(sweep, format!("job {best}, the best of `{name}`, was removed"))
         }
         _ => error.into(),
     })

@@ -158,8 +158,11 @@ async fn look_up(
             Some((Selected::Named(jobs.iter().map(|it| it.id).collect()), Some(meaning)))
         }
         JobLookup::Sweep(name) => {
-            let found = group_or_name(client, GroupKind::Sweep, &name).await?;
+            let mut found = group_or_name(client, GroupKind::Sweep, &name).await?;
             let Some(sweep) = stored_sweep(client, &found.name).await? else { return Ok(None) };
+            if found.name != name {
+                sweep.name_in_command().clone_into(&mut found.name);
+            }
             let is_of_another = sweep.is_private() || is_foreign(client, &sweep.user);
             let owner = is_of_another.then(|| sweep.user.clone());
             let (best, submitted_ms) = (best_of(&sweep), sweep.submitted_ms);

@@ -261,7 +261,7 @@ impl Selected {
     /// Refuses a sweep where it could mean its best trial or all of them.
     pub(crate) fn refuse_sweep(&self) -> Result<(), Failure> {
         let Self::Sweep(sweep) = self else { return Ok(()) };
-        let name = &sweep.name;
+        let name = sweep.name_in_command();
         Err(Failure::new("not_found", format!("`{name}` is a sweep, expected a job")).hint(
             format!(
                 "`fleetune sweep VERB {name}` or `--sweep {name}` takes its trials; name a \

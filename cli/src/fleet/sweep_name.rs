@@ -27,11 +27,6 @@ pub(crate) async fn sweep_name(client: &Client, name: &str) -> Result<String, Fa
     Ok(announced(GroupKind::Sweep, name, find_sweep(client, name).await?))
 }
 
-/// Returns the name by which the caller means the sweep that is `stored` under a name, and no later one.
-pub(crate) async fn lasting_sweep_name(client: &Client, stored: &str) -> Result<String, Failure> {
-    Ok(FoundName::lasting(stored, Some(&find_sweep(client, stored).await?.name)))
-}
-
 /// As [`sweep_name`], with the sweep's jobs, oldest first. Refuses an unknown sweep.
 pub(crate) async fn sweep_jobs(
     client: &Client,

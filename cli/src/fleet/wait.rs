@@ -101,6 +101,16 @@ pub(crate) async fn wait<T>(
     outcome
 }
 
+/// Gives the wait that runs now, if any, the present name of its work. A later sweep or pipeline can take
+/// a name at any time.
+pub(crate) fn rename_awaited(awaited: Awaited<'_>) {
+    CURRENT.with_borrow_mut(|current| {
+        if current.continues.is_some() {
+            current.continues = awaited.continues();
+        }
+    });
+}
+
 /// Returns the end of a command after Ctrl-C. During a wait, it says what continues.
 pub(crate) fn interrupted() -> Failure {
     Failure::Interrupted(CURRENT.take().continues)

@@ -170,7 +170,8 @@ impl SweepTable {
         }
         let gaps = self.gaps();
         let failed = gaps.iter().filter(|gap| **gap == Some(TrialGap::Failed)).count();
-        let retry = format!("`fleetune sweep retry {}`", sanitize_line(&self.sweep.name));
+        let retry =
+            format!("`fleetune sweep retry {}`", sanitize_line(self.sweep.name_in_command()));
         match TrialGap::count_open(&self.sweep, &gaps).saturating_sub(failed) {
             0 => None,
             1 => Some(format!("1 cancelled trial has no result; {retry} repeats it")),
@@ -224,7 +225,7 @@ impl SweepTable {
         format!(
             "only the sweep's owner and admins see its values and results; the owner can share them with \
              `fleetune job share --sweep {} --with NAME`",
-            sanitize_line(&self.sweep.name)
+            sanitize_line(self.sweep.name_in_command())
         )
     }
 
@@ -302,7 +303,7 @@ impl SweepTable {
             let best = format!("{} {remark}", values.join(", "));
             lines.push(format!("best: {}; {result}", best.trim_end()));
             if is_full && self.sweep.mean_over_seeds.is_some() {
-                let name = sanitize_line(name);
+                let name = sanitize_line(self.sweep.name_in_command());
                 lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
             }
         }
@@ -523,7 +524,7 @@ impl Show for SweepList<'_> {
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
+        Vec::from_iter(self.0.iter().map(|it| sanitize_line(it.name_in_command()))).join("\n")
     }
 }
 
@@ -616,6 +617,8 @@ mod tests {
         assert!(
             table.table(Style::PLAIN).contains("`fleetune job share --sweep tone --with NAME`")
         );
+        table.sweep.lasting_name = Some("tone:first".into());
+        assert!(table.access_line().contains("--sweep tone:first --with"));
     }
 
     #[test]

@@ -122,6 +122,7 @@ The query takes these keys:
 The reply has `job`, `scores`, `curves`, `log`, `samples`, `weights`, `explanation`, `evaluates`,
 `evaluated_by` and `written_recipe_json`.
 `job` has `pipeline` and `agents`, as in the list of jobs.
+`sweep_in_command` is the name that means its sweep in a command.
 
 In `curves`, each metric has a list of `[step, value]`.
 It has a limited number of points between the steps `from` and `to` of the query, and as many on

@@ -186,6 +186,7 @@ pub(super) fn agent(mut agent: AgentView, reader: &Identity) -> AgentView {
 pub(super) fn pipeline(mut pipeline: PipelineView) -> PipelineView {
     let PipelineView {
         name: _,
+        lasting_name: _,
         user: _,
         phase: _,
         submitted_ms: _,
@@ -216,6 +217,7 @@ pub(super) fn sweep(mut sweep: SweepView, is_shared: impl Fn(&TrialView) -> bool
     let SweepView {
         // Public.
         name: _,
+        lasting_name: _,
         user: _,
         phase: _,
         submitted_ms: _,

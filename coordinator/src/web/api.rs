@@ -200,6 +200,10 @@ pub(super) async fn job(
         }
         let written = spec.and_then(|it| Some(written_recipe(it.recipe()?.keys(), &it.inputs)));
         found["written_recipe_json"] = json!(written.map(|file| json!(file).to_string()));
+        let state = views.state();
+        let sweep = state.job(id).and_then(|job| job.spec.sweep.as_deref());
+        let typed = sweep.map(|it| state.name_in_command(GroupKind::Sweep, it));
+        found["sweep_in_command"] = json!(typed);
         found["log"] = json!(log);
         found["samples"] = json!(coordinator.journal.samples(id));
         found["log_lines"] = json!(count);

@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::fleet::Awaited;
 use crate::output::sanitize_line;
 
-/// Sweep or pipeline, as commands name it.
+/// Sweep or pipeline, as commands name it. Hints need the `name_in_command` of its view.
 #[derive(Clone, Copy)]
 pub(super) struct Group<'a> {
     noun: &'static str,

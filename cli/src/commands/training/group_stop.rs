@@ -5,9 +5,9 @@ use fleetune_proto::client::group_stops::stop_group;
 use fleetune_shared::PipelinePhase;
 use fleetune_shared::view_query::{GroupKind, Importances};
 
-use super::stored_sweep::phase_of;
+use super::stored_sweep::stored;
 use crate::Failure;
-use crate::fleet::{Awaited, POLL_INTERVAL, lasting_sweep_name, wait};
+use crate::fleet::{Awaited, POLL_INTERVAL, rename_awaited, wait};
 use crate::output::{Output, sanitize_line};
 
 /// Stops a sweep or a pipeline, and waits until it has ended.
@@ -18,7 +18,7 @@ pub(super) async fn stop(
     output: &Output,
 ) -> Result<(), Failure> {
     let noun = kind.as_str();
-    if has_ended(client, kind, name).await? {
+    if name_if_open(client, kind, name).await?.is_none() {
         output.note(&sanitize_line(&format!(
             "{noun} `{name}` has already ended, so nothing was stopped"
         )));
@@ -36,8 +36,8 @@ pub(super) async fn stop(
 async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
     let pipeline = client.pipeline(name).await?;
     for sweep in pipeline.stages.iter().filter_map(|stage| stage.sweep.as_deref()) {
-        if !phase_of(client, sweep).await?.is_final() {
-            let typed = lasting_sweep_name(client, sweep).await?;
+        if let Some(open) = stored(client, sweep).await?.filter(|it| !it.phase.is_final()) {
+            let typed = open.name_in_command();
             output.note(&sanitize_line(&format!(
                 "sweep `{sweep}` runs again on its own; `fleetune sweep stop {typed}` ends the sweep"
             )));
@@ -47,20 +47,28 @@ async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> R
 }
 
 async fn poll_until_ended(client: &Client, kind: GroupKind, name: &str) -> Result<(), Failure> {
-    while !has_ended(client, kind, name).await? {
+    while let Some(typed) = name_if_open(client, kind, name).await? {
+        rename_awaited(Awaited::Stop { noun: kind.as_str(), name: &typed });
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Returns whether a sweep or a pipeline has ended.
-pub(super) async fn has_ended(
+/// Returns the name that means a sweep or a pipeline in a command; `None` if it has ended.
+pub(super) async fn name_if_open(
     client: &Client,
     kind: GroupKind,
     name: &str,
-) -> Result<bool, Failure> {
+) -> Result<Option<String>, Failure> {
     Ok(match kind {
-        GroupKind::Sweep => client.sweep_with(name, Importances::Omitted).await?.phase.is_final(),
-        GroupKind::Pipeline => client.pipeline(name).await?.phase != PipelinePhase::Running,
+        GroupKind::Sweep => {
+            let sweep = client.sweep_with(name, Importances::Omitted).await?;
+            (!sweep.phase.is_final()).then(|| sweep.name_in_command().to_owned())
+        }
+        GroupKind::Pipeline => {
+            let pipeline = client.pipeline(name).await?;
+            (pipeline.phase == PipelinePhase::Running)
+                .then(|| pipeline.name_in_command().to_owned())
+        }
     })
 }

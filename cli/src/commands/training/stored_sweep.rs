@@ -14,7 +14,7 @@ pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<SweepVi
     }
 }
 
-/// Returns the phase of a sweep. A sweep that is not stored begins no more trials, and so counts as ended.
-pub(super) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
-    Ok(stored(client, name).await?.map_or(SweepPhase::Ended, |sweep| sweep.phase))
+/// Returns a sweep if it is paused.
+pub(super) async fn paused(client: &Client, name: &str) -> Result<Option<SweepView>, Failure> {
+    Ok(stored(client, name).await?.filter(|sweep| sweep.phase == SweepPhase::Paused))
 }

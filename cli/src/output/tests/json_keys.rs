@@ -144,6 +144,7 @@ fn sweeps() {
     let mut sweep = views::sweep();
     sweep.sweep.trials[0].results[0].eval_loss = Some(1.0);
     sweep.sweep.mean_over_seeds = Some(2);
+    sweep.sweep.lasting_name = Some("tone:first".into());
     sweep.sweep.best_std = Some(0.5);
     sweep.sweep.incomparable = Some("other rows".into());
     sweep.sweep.best_warnings = vec!["2 of 10 answers do not end".into()];

@@ -1,5 +1,6 @@
 //! The view of a pipeline.
 
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView, StageWork};
 
 use super::outcome::outcome;
@@ -76,7 +77,9 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
             message,
         }
     });
+    let typed = state.name_in_command(GroupKind::Pipeline, &pipeline.spec.name);
     PipelineView {
+        lasting_name: (typed != pipeline.spec.name).then_some(typed),
         user: pipeline.spec.user.clone(),
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,

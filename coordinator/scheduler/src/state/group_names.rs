@@ -31,6 +31,19 @@ impl State {
         FoundName::lasting(stored, self.submissions(kind, stored, user).first().copied())
     }
 
+    /// Returns the name by which every user means the group that is `stored` under a name.
+    #[must_use]
+    pub fn name_in_command(&self, kind: GroupKind, stored: &str) -> String {
+        FoundName::lasting(stored, self.repeats(kind, stored).next())
+    }
+
+    /// Iterates over the groups of all users that got a number because their name was taken.
+    fn repeats<'a>(&'a self, kind: GroupKind, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.groups(kind).starting_with(format!("{name}-")).filter(move |other| {
+            other[name.len() + 1..].parse::<u64>().is_ok() && !self.has_own_name(kind, other)
+        })
+    }
+
     /// Returns the groups that were submitted under a name, newest first. They are those of `user`, or
     /// else of the owner of the one without a number, because anybody can submit under any name.
     fn submissions<'a>(
@@ -40,9 +53,7 @@ impl State {
         user: Option<&str>,
     ) -> Vec<&'a str> {
         let index = self.groups(kind);
-        let repeats = index.starting_with(format!("{name}-")).filter(|other| {
-            other[name.len() + 1..].parse::<u64>().is_ok() && !self.has_own_name(kind, other)
-        });
+        let repeats = self.repeats(kind, name);
         let origins = repeats.chain([name]).filter_map(|it| Some((index.origin(it)?, it)));
         let mut all = Vec::from_iter(origins);
         let own = user.filter(|user| all.iter().any(|((owner, _), _)| owner == user));

@@ -9,7 +9,7 @@ use fleetune_shared::{SweepView, job_ranges};
 
 use super::ending::sweep_ending;
 use super::growth::remaining_edges;
-use super::hints::{has_checkpoint, when_changeable};
+use super::hints::{has_checkpoint, name_in_command, when_changeable};
 use super::length::length_warning;
 use super::pruning::rungs_by_loss;
 use super::search::Search;
@@ -27,6 +27,7 @@ pub fn ranked_sweep(state: &State, mut view: SweepView) -> SweepView {
     // `top` asks each second, and a large grid is dear to list.
     let needs_search = view.rungs.len() > 1 || view.phase.is_final();
     let search = recipe.as_ref().filter(|_| needs_search).and_then(|it| Search::of_keys(it).ok());
+    view.lasting_name = Some(name_in_command(state, &view.name)).filter(|it| *it != view.name);
     view.stopping = !view.phase.is_final() && state.is_stopped_sweep(&view.name);
     view.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [

@@ -16,8 +16,7 @@ pub(super) fn when_changeable(state: &State, sweep: &str) -> String {
     pipeline.map_or_else(String::new, |it| format!(" after the end of pipeline `{}`", it.spec.name))
 }
 
-/// Returns the name by which its owner means the sweep that is `stored` under a name, and no later one.
+/// Returns the name that means the sweep which is `stored` under a name, and no later one.
 pub(super) fn name_in_command(state: &State, stored: &str) -> String {
-    let owner = state.sweep(stored).map(|it| it.spec.user.as_str());
-    state.lasting_name(GroupKind::Sweep, stored, owner)
+    state.name_in_command(GroupKind::Sweep, stored)
 }

@@ -17,16 +17,16 @@ function outlook({ prospect, gpus, expected_start_ms }) {
 }
 
 // A trial can have the weights of an early step, which a copy of its recipe does not state.
-function keptStep(job, scores) {
+function keptStep(job, scores, sweep) {
   if (!job.sweep || !scores || !(scores.step < job.steps_total)) return false;
   const kept = "The copy does not end there. It keeps its own best or last weights, by `load_best_model_at_end`.";
   return html`<p class="reason wait" id="kept-step">Job ${job.id} has the weights of step ${number(scores.step)} of ${number(job.steps_total)}. ${prose(kept)}
-    <code>fleetune sweep best ${job.sweep}</code> gives the best trial's recipe with its length.</p>`;
+    <code>fleetune sweep best ${sweep}</code> gives the best trial's recipe with its length.</p>`;
 }
 
-function edit({ job, scores, written_recipe_json }) {
+function edit({ job, scores, sweep_in_command, written_recipe_json }) {
   fill("#main", html`<div class="head"><div><h1>Run job ${job.id} again</h1><p class="muted">Memory and GPUs follow the recipe as you change it.</p></div></div>
-    ${keptStep(job, scores)}
+    ${keptStep(job, scores, sweep_in_command)}
     <form class="side even" id="form"><section><label for="recipe">Recipe (YAML)</label><textarea id="recipe" spellcheck="false" autocapitalize="off" aria-describedby="total">${yaml(written_recipe_json)}</textarea></section><div id="result" aria-live="polite"></div></form>`);
   const request = () => ({ from: job.id, recipe: $("#recipe").value, as_written: true });
   let timer, asking;

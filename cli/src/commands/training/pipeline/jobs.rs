@@ -3,17 +3,15 @@
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, Importances};
-use fleetune_shared::{
-    JobSelection, PipelinePhase, PipelineView, StagePhase, SweepPhase, job_ranges,
-};
+use fleetune_shared::{JobSelection, PipelinePhase, PipelineView, StagePhase, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
-use crate::commands::training::stored_sweep::phase_of;
+use crate::commands::training::stored_sweep::{paused, stored};
 use crate::commands::training::sweep::pause_note;
-use crate::fleet::{TypedName, pipeline_name};
+use crate::fleet::{TypedName, pipeline_name, rename_awaited};
 use crate::output::{Output, sanitize_line};
 
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
@@ -73,26 +71,38 @@ pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Fail
     let pipeline = client.pipeline(name).await?;
     let mut obstacle = None;
     for sweep in running_sweeps(&pipeline) {
-        if phase_of(client, sweep).await? == SweepPhase::Paused {
-            obstacle = Some(pause_note(sweep, "is"));
+        if let Some(sweep) = paused(client, sweep).await? {
+            obstacle = Some(pause_note(&sweep, "is"));
         }
     }
     let has_ended = pipeline.phase != PipelinePhase::Running;
-    let end = has_ended.then(|| Group::pipeline(name).ended(Some(&pipeline.status())));
+    let group = Group::pipeline(pipeline.name_in_command());
+    rename_awaited(group.awaited());
+    let end = has_ended.then(|| group.ended(Some(&pipeline.status())));
     Ok(Members { end, obstacle, jobs: started_by(client, &pipeline).await? })
 }
 
 /// Names the reused stages, each with the command that prints its log.
-pub(super) fn note_reused(pipeline: &PipelineView, output: &Output) {
+pub(super) async fn note_reused(
+    client: &Client,
+    name: &str,
+    output: &Output,
+) -> Result<(), Failure> {
+    let pipeline = client.pipeline(name).await?;
     for stage in pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Reused) {
-        let command = match (&stage.sweep, stage.job) {
-            (Some(sweep), _) => format!("sweep logs {sweep}"),
+        let sweep = match &stage.sweep {
+            Some(sweep) => stored(client, sweep).await?,
+            None => None,
+        };
+        let command = match (sweep, stage.job) {
+            (Some(sweep), _) => format!("sweep logs {}", sweep.name_in_command()),
             (None, Some(job)) => format!("job logs {job}"),
-            (None, None) => format!("pipeline show {}", pipeline.name),
+            (None, None) => format!("pipeline show {}", pipeline.name_in_command()),
         };
         let note = format!("stage {} was reused; see `fleetune {command}`", stage.name);
         output.note(&sanitize_line(&note));
     }
+    Ok(())
 }
 
 /// Returns whether a job is a stage of a pipeline, or a trial of one.
@@ -116,7 +126,7 @@ pub(super) async fn remove_ended(
     let name = name.as_str();
     let pipeline = client.pipeline(name).await?;
     if pipeline.phase == PipelinePhase::Running {
-        return Err(Group::pipeline(name).not_ended());
+        return Err(Group::pipeline(pipeline.name_in_command()).not_ended());
     }
     let started = started_by(client, &pipeline).await?;
     let all = client.pipeline_page(&GroupFilter::default()).await?.groups;

@@ -161,8 +161,7 @@ impl PipelineAction {
                 let list = async || jobs::members(&client, &name).await;
                 let printing = Box::pin(async {
                     logs.print(&client, Group::pipeline(&name), list, output).await?;
-                    jobs::note_reused(&client.pipeline(&name).await?, output);
-                    Ok(())
+                    jobs::note_reused(&client, &name, output).await
                 });
                 return logs.limit(&client, printing).await;
             }

@@ -9,7 +9,8 @@ use super::jobs;
 use super::report::PipelineCard;
 use crate::Failure;
 use crate::commands::submission::StepLines;
-use crate::fleet::{LongPhases, POLL_INTERVAL};
+use crate::commands::training::group::Group;
+use crate::fleet::{LongPhases, POLL_INTERVAL, rename_awaited};
 use crate::output::time::{end_line, now_ms};
 use crate::output::{Output, Progress, sanitize_line};
 
@@ -29,6 +30,7 @@ pub(super) async fn poll_until_ended(
     let mut long_phases = LongPhases::new(client, output);
     loop {
         let found = client.pipeline(name).await?;
+        rename_awaited(Group::pipeline(found.name_in_command()).awaited());
         if follows {
             let card = PipelineCard::fetch(client, found.clone()).await?;
             card.jobs.values().for_each(|job| steps.note(job, output));

@@ -205,13 +205,15 @@ impl Show for PipelineCard {
     }
 
     fn quiet(&self) -> String {
-        sanitize_line(&self.pipeline.name)
+        sanitize_line(self.pipeline.name_in_command())
     }
 }
 
 /// `pipeline show` prints one pipeline.
 ///
 /// `name`, `user`, `submitted_ms`, `ended_ms`: The pipeline, its owner and its times.
+///
+/// `lasting_name`: Its name for commands, as `p:first`; only if a later pipeline was submitted under `name`.
 ///
 /// `phase`: `running`, `succeeded`, `failed` or `cancelled`.
 ///
@@ -309,7 +311,7 @@ impl Show for PipelineList<'_> {
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|pipeline| sanitize_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
+        Vec::from_iter(self.0.iter().map(|it| sanitize_line(it.name_in_command()))).join("\n")
     }
 }
 

@@ -35,10 +35,12 @@ struct TrialFiles {
     vision: Option<Vision>,
 }
 
-/// Returns the `stored` sweep with the `wider` recipe, and with files for each of its trials.
+/// Returns the `stored` sweep with the `wider` recipe, and with files for each of its trials. `name` means it
+/// in a command.
 pub(super) async fn with_inputs(
     context: &Context,
     submitter: &mut Submitter,
+    name: &str,
     stored: &SweepSpec,
     mut wider: RecipeKeys,
 ) -> Result<SweepSpec, Failure> {
@@ -60,9 +62,8 @@ pub(super) async fn with_inputs(
         let files = Box::pin(read(context, submitter, &wider, nearest, values)).await;
         all.push(files.map_err(|failure| {
             failure.hint(format!(
-                "new files are read from the current folder; `fleetune sweep extend {} RECIPE` \
-                 reads all files from the recipe's folder",
-                stored.name
+                "new files are read from the current folder; `fleetune sweep extend {name} RECIPE` \
+                 reads all files from the recipe's folder"
             ))
         })?);
     }

@@ -5,6 +5,7 @@ use fleetune_scheduler::sweep::trials::expand;
 use fleetune_shared::SweepSpec;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
+use fleetune_shared::view_query::Importances;
 use serde_json::Value;
 
 use super::added_files::{choices_mut, with_inputs};
@@ -27,10 +28,12 @@ pub(super) async fn with_added_values(
     let earlier = stored.recipe.clone();
     let (mut values, others) = changes.split_searched(&earlier, &context.output)?;
     Box::pin(name_values_by_jobs(&client, name, &mut values)).await?;
+    let view = Box::pin(client.sweep_with(name, Importances::Omitted)).await?;
+    let name = view.name_in_command();
     let recipe = wider_recipe(name, earlier, (values, others), &context.output)?;
     let mut submitter = Submitter::new(&TrainingArgs::default().send, &context.output);
     submitter.leave_check_to_coordinator();
-    let spec = Box::pin(with_inputs(context, &mut submitter, &stored, recipe)).await?;
+    let spec = Box::pin(with_inputs(context, &mut submitter, name, &stored, recipe)).await?;
     Ok((submitter, spec))
 }
 

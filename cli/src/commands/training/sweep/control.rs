@@ -10,9 +10,9 @@ use crate::Failure;
 use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
-use crate::commands::training::group_stop::has_ended;
+use crate::commands::training::group_stop::name_if_open;
 use crate::commands::training::stored_sweep::stored;
-use crate::fleet::{TypedName, show_sweeps, stored_sweep_jobs, sweep_name};
+use crate::fleet::{TypedName, rename_awaited, show_sweeps, stored_sweep_jobs, sweep_name};
 use crate::output::{Output, quantity, sanitize_line};
 
 /// Makes a [`SweepChange`], and says what follows from that.
@@ -26,7 +26,7 @@ pub(super) async fn change(
     let changed = client.change_sweep(name, change).await?;
     match (change, before) {
         (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
-            output.note(&pause_note(name, "stays"));
+            output.note(&pause_note(&changed, "stays"));
         }
         (SweepChange::Pause, SweepPhase::Paused) | (SweepChange::Resume, SweepPhase::Running) => {
             output.note(&format!("the sweep was already {}", before.as_str()));
@@ -83,24 +83,28 @@ pub(super) async fn adjust_and_show(
     adjust(client, name, adjustment, output).await?;
     let sweep = client.sweep(name).await?;
     if sweep.phase == SweepPhase::Paused {
-        output.note(&pause_note(name, "stays"));
+        output.note(&pause_note(&sweep, "stays"));
     }
     show_sweeps(vec![sweep], output)
 }
 
 /// Returns the jobs of a sweep.
 pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
-    let (phase, status) = match stored(client, name).await? {
-        Some(sweep) => (sweep.phase, Some(sweep.status())),
-        None => (SweepPhase::Ended, None),
+    let (end, obstacle) = match stored(client, name).await? {
+        Some(sweep) => {
+            let group = Group::sweep(sweep.name_in_command());
+            rename_awaited(group.awaited());
+            let end = sweep.phase.is_final().then(|| group.ended(Some(&sweep.status())));
+            (end, (sweep.phase == SweepPhase::Paused).then(|| pause_note(&sweep, "is")))
+        }
+        None => (Some(Group::sweep(name).ended(None)), None),
     };
-    let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name, "is"));
-    let end = phase.is_final().then(|| Group::sweep(name).ended(status.as_ref()));
     Ok(Members { end, obstacle, jobs: stored_sweep_jobs(client, name).await? })
 }
 
 /// Returns the note that a sweep "is" or "stays" paused.
-pub(crate) fn pause_note(name: &str, verb: &str) -> String {
+pub(crate) fn pause_note(sweep: &SweepView, verb: &str) -> String {
+    let name = sweep.name_in_command();
     sanitize_line(&format!("the sweep {verb} paused; `fleetune sweep resume {name}` resumes it"))
 }
 
@@ -112,8 +116,8 @@ pub(super) async fn remove_ended(
     output: &Output,
 ) -> Result<(), Failure> {
     let name = sweep_name(client, typed).await?;
-    if !has_ended(client, GroupKind::Sweep, &name).await? {
-        return Err(Group::sweep(&name).not_ended());
+    if let Some(open) = name_if_open(client, GroupKind::Sweep, &name).await? {
+        return Err(Group::sweep(&open).not_ended());
     }
     let selection = JobSelection { sweep: Some(name), ..JobSelection::default() };
     let names = vec![TypedName::Sweep(typed)];

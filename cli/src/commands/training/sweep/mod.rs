@@ -23,9 +23,7 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::view_query::{GroupFilter, GroupKind, Importances};
-use fleetune_shared::{
-    Device, Estimate, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec,
-};
+use fleetune_shared::{Device, Estimate, JobId, ModelSpec, Submission, SweepChange, SweepSpec};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -33,7 +31,7 @@ use serde_json::Value;
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
 use super::group_stop;
-use super::stored_sweep::phase_of;
+use super::stored_sweep::paused;
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::{Timeout, needs};
@@ -340,8 +338,8 @@ async fn add_values(
     };
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
     control::adjust(&sender, name, adjustment, output).await?;
-    if phase_of(&client, name).await? == SweepPhase::Paused {
-        output.note(&pause_note(name, "stays"));
+    if let Some(sweep) = paused(&client, name).await? {
+        output.note(&pause_note(&sweep, "stays"));
     }
     Ok(())
 }
@@ -597,7 +595,7 @@ impl Show for Trials<'_> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::SweepView;
+    use fleetune_shared::{SweepPhase, SweepView};
 
     use super::*;
     use crate::output::tests::views;

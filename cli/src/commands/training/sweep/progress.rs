@@ -10,7 +10,8 @@ use fleetune_shared::{JobId, SweepPhase, SweepView};
 use super::{pause_note, table, table_with};
 use crate::Failure;
 use crate::commands::submission::StepLines;
-use crate::fleet::{LongPhases, POLL_INTERVAL};
+use crate::commands::training::group::Group;
+use crate::fleet::{LongPhases, POLL_INTERVAL, rename_awaited};
 use crate::output::{
     Output, Progress, SweepTable, Topic, phase_word, placement, sanitize_line, sweep_keys,
 };
@@ -30,6 +31,7 @@ pub(super) async fn poll_until_ended(
     let mut was_paused = false;
     loop {
         let found = table_with(client, name, Importances::Omitted).await?;
+        rename_awaited(Group::sweep(found.sweep.name_in_command()).awaited());
         for job in found.jobs() {
             if follows {
                 steps.note(job, output);
@@ -46,7 +48,7 @@ pub(super) async fn poll_until_ended(
         long_phases.show(found.jobs());
         let is_paused = *phase == SweepPhase::Paused;
         if is_paused && !was_paused {
-            output.note(&pause_note(name, "is"));
+            output.note(&pause_note(&found.sweep, "is"));
         }
         was_paused = is_paused;
         let mut parts = vec!["trials with results".to_owned()];

@@ -8,7 +8,6 @@ use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
 use crate::Failure;
-use crate::fleet::lasting_sweep_name;
 use crate::output::{Output, numbered_jobs, sanitize_line};
 
 /// Phases of the jobs that have not ended.
@@ -55,7 +54,7 @@ impl Cancellation {
         let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
         let mut sweeps = Vec::new();
         for sweep in client.sweep_page(&unfinished).await?.groups {
-            let typed = lasting_sweep_name(client, &sweep.name).await?;
+            let typed = sweep.name_in_command().to_owned();
             sweeps.push(OpenSweep { name: sweep.name, typed, user: sweep.user });
         }
         let pipelines = client.pipeline_page(&unfinished).await?;

@@ -39,6 +39,7 @@ fn a_hint_about_an_earlier_sweep_does_not_name_the_newest() {
     let mut simulation = Simulation::new(0);
     let names = [(); 2].map(|()| simulation.begin("{parameters: {learning_rate: [1e-4]}}"));
     for (stored, typed) in names.iter().zip(["s:first", "s-2"]) {
+        assert_eq!(simulation.details(stored).name_in_command(), typed);
         let hint = simulation.extension(stored, 1).unwrap_err();
         assert!(hint.contains(&format!("`fleetune sweep extend {typed} --set")), "{hint}");
     }

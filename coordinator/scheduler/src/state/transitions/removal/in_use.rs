@@ -6,6 +6,7 @@ use std::fmt;
 use fleetune_shared::sweep::complete_result;
 use fleetune_shared::sweep_ranking::{Standings, is_comparable};
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec, SweepPhase};
 
 use crate::state::trial_tests::tests_all_trials;
@@ -27,16 +28,19 @@ impl Holder<'_> {
     }
 
     /// Returns the refusal to remove the result of a job.
-    pub(super) fn refusal(self, job: JobId) -> Refusal {
-        let why = |kind: &str, name: &str| {
+    pub(super) fn refusal(self, state: &State, job: JobId) -> Refusal {
+        let why = |kind: GroupKind, stored: &str| {
+            let (name, kind) = (state.name_in_command(kind, stored), kind.as_str());
             format!(
                 "needs the result of job {job}, nothing was removed; `fleetune {kind} cancel {name}` \
                  ends the {kind}"
             )
         };
         match self {
-            Self::Sweep(it) => Refusal::sweep(&it.spec.name, why("sweep", &it.spec.name)),
-            Self::Pipeline(it) => Refusal::pipeline(&it.spec.name, why("pipeline", &it.spec.name)),
+            Self::Sweep(it) => Refusal::sweep(&it.spec.name, why(GroupKind::Sweep, &it.spec.name)),
+            Self::Pipeline(it) => {
+                Refusal::pipeline(&it.spec.name, why(GroupKind::Pipeline, &it.spec.name))
+            }
         }
     }
 }

@@ -38,7 +38,7 @@ impl State {
         for (job, holders) in self.held_results(|it| it.ended_ms().is_none()) {
             let is_named = selection.jobs.contains(&job) || selection.ended_before_ms.is_none();
             if jobs.remove(&job) && is_named {
-                return Err(holders[0].refusal(job));
+                return Err(holders[0].refusal(self, job));
             }
         }
         Ok(Removal { bytes_freed: self.bytes_stored_only_for(&jobs), jobs })
