@@ -360,7 +360,7 @@ pub struct JobSummary {
     /// Tags and note.
     #[serde(flatten)]
     pub annotation: Annotation,
-    /// The same as `kind`, but `loop` for a loop, and `unknown` for a kind of a later version.
+    /// The same as `kind`, but `loop` for a loop, and `unknown` for a kind that this program does not know.
     #[serde(default = "unstated_kind")]
     #[schemars(with = "Value")]
     pub job_kind: JobKind,

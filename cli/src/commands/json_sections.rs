@@ -93,8 +93,8 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     has any.
 - `accepted`: All right answers, if the row has a list of them. `expected` is then the first.
 - `correct`: The verdict, or `null` if the row does not count for `exact_match`.
-- `corrected`: Whether [a correction of version 0.8.0](evaluation.md#comparable-scores) concerns the
-    verdict. Earlier versions do not write it.
+- `corrected`: Whether [a correction of the rules](evaluation.md#comparable-scores) concerns the
+    verdict.
 - `spoiled`: If a setting has [spoiled the row](evaluation.md#spoiled-rows), a list with
     `emptied_by_stop`, `stop_in_expected` or `over_token_limit`.
 - `token_limit`: The row's own limit, if its expected answer has [raised it](evaluation.md#the-token-limit).
