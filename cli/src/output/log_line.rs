@@ -59,7 +59,7 @@ impl Output {
                 self.progress(Topic::LongPhase, &text);
             }
             LogLineKind::Detail | LogLineKind::Routine | LogLineKind::Remarkable => {
-                self.note(&text)
+                self.note(&text);
             }
         }
     }

@@ -141,7 +141,7 @@ impl WeightFiles {
         self.placement.parts.get(self.source_of(name)).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn checkpoint(&self) -> Option<&Checkpoint> {
+    pub(crate) fn checkpoint(&self) -> Option<&Checkpoint> {
         match &self.kind {
             Kind::Checkpoint(checkpoint) => Some(checkpoint),
             Kind::Gguf(_) => None,

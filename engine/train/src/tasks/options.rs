@@ -84,7 +84,7 @@ pub struct EvalOptions {
     pub keep_trained_rows: bool,
     /// Places of the rows that a training has learned whose base is measured. They are left out too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) rows_of_training: BTreeSet<usize>,
+    pub rows_of_training: BTreeSet<usize>,
     /// Whether an adapter may have been trained on another base.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_other_base: bool,
