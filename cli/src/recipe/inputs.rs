@@ -124,8 +124,10 @@ impl InputFile {
     }
 
     /// Returns the folder with the private hashes of a version's prompts, if this file stands for them.
+    /// What a reward model has learned concerns no score.
     pub(crate) fn folder_of_private_prompts(&self) -> Option<&Path> {
-        self.path.parent().filter(|_| self.path.ends_with(PUBLIC_PROMPTS_FILE))
+        let is_wanted = self.role != InputRole::Reward && self.path.ends_with(PUBLIC_PROMPTS_FILE);
+        self.path.parent().filter(|_| is_wanted)
     }
 
     /// Returns the files of a slot with rows or tasks, in reading order. With `for_job`, rows with images
@@ -180,7 +182,10 @@ impl InputFile {
             return files
                 .iter()
                 .filter(|it| it.path.is_file())
-                .map(|it| file(it.name.as_str()))
+                .map(|it| {
+                    let name = RewardModelName(name).input_name(it.name.as_str());
+                    Self::new(InputRole::Reward, it.path.clone(), Some(name))
+                })
                 .collect();
         }
         RewardModelName::FILES.into_iter().map(file).collect()

@@ -19,6 +19,7 @@ mod folders;
 mod hub_model;
 mod images;
 mod inputs;
+mod job;
 mod judges;
 mod kept_length;
 mod known_hashes;

@@ -61,8 +61,8 @@ pub(crate) struct ResolvedRecipe {
     /// Slots whose files come from this machine.
     local_slots: Vec<InputSlot>,
     /// Inputs of an earlier job.
-    kept: Vec<Input>,
-    commits: Commits,
+    pub(super) kept: Vec<Input>,
+    pub(super) commits: Commits,
 }
 
 impl ResolvedRecipe {
@@ -364,12 +364,6 @@ impl ResolvedRecipe {
             inputs.push(input);
         }
         Ok(self.commits.recorded_in(inputs))
-    }
-
-    /// Builds the job to submit, and adds its files to `uploads`.
-    pub(crate) fn job(&self, uploads: &mut Uploads) -> Result<JobSpec, Failure> {
-        let inputs = self.commits.recorded_in(uploads.add(self.inputs()?));
-        Ok(training_job(self.recipe.keys().clone(), inputs, self.spec.clone())?)
     }
 
     /// Builds a job that is only good for a dry run. Empty files stand for the results of stages.

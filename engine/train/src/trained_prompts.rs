@@ -15,6 +15,7 @@ use std::path::Path;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_shared::recipe::defaults::EvalDefaults;
+use fleetune_shared::registry::WITHHELD_PROMPTS;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Notice, Recipe, TrainOrder};
 
@@ -136,6 +137,18 @@ impl TrainedPrompts {
         few
     }
 
+    /// Returns the file of a version for a training job with these `prompts`; `None` if it has learned none of them.
+    /// The job's result inherits the file, so it says that further prompts are withheld.
+    #[must_use]
+    pub fn file_for_training(self, prompts: &[PromptId]) -> Option<Vec<u8>> {
+        if !prompts.iter().any(|it| self.has(*it)) {
+            return None;
+        }
+        let mut few = self.among(prompts.iter().copied());
+        few.append(Self::from_bytes(WITHHELD_PROMPTS).unwrap_or_default());
+        Some(few.to_bytes())
+    }
+
     /// Counts the `rows` whose prompt or image is among them.
     pub(crate) fn overlap(&self, rows: &RowIds) -> Overlap {
         Overlap { is_partial: self.is_partial, ..Overlap::by(rows, |id| self.has(id)) }
@@ -237,8 +250,7 @@ mod tests {
         let stages = vec![Stage { salt: [0; 32], hashes: vec![[0; HASH_BYTES]] }];
         let withheld = TrainedPrompts { stages, is_partial: true };
         let folder = tempfile::tempdir().unwrap();
-        let content = fleetune_shared::registry::WITHHELD_PROMPTS;
-        fs::write(folder.path().join(TRAINED_PROMPTS_FILE), content).unwrap();
+        fs::write(folder.path().join(TRAINED_PROMPTS_FILE), WITHHELD_PROMPTS).unwrap();
         assert_eq!(TrainedPrompts::read([folder.path()]).unwrap(), withheld);
         let mut continued = of(0..3);
         assert!(!continued.are_withheld());

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use fleetune_test_support::stand_in_driver;
 use fleetune_tests::{Sandbox, command, fixture};
 use serde_json::{Value, json};
@@ -254,6 +255,38 @@ fn trained_rows_are_left_out_for_a_job_its_version_and_its_base() {
     let private = blake3::hash(&private).to_string();
     let has_them = [2, 3, 5].map(|id| sandbox.show(id)["inputs"].to_string().contains(&private));
     assert_eq!(has_them, [true, false, false]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_training_from_a_version_knows_only_the_learned_rows_of_its_own_data() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    let row = |text: &str| format!("{}\n", json!({"prompt": text, "completion": "sea"}));
+    write(sandbox, "rows.jsonl", row("calm") + &row("secret"));
+    write_recipe(sandbox, "one.yaml", json!({}));
+    run(sandbox, "submit one.yaml --wait");
+    run(sandbox, "model register 1 tone");
+
+    write(sandbox, "rows.jsonl", row("wet"));
+    write(sandbox, "held.jsonl", row("calm") + &row("dry"));
+    write_recipe(
+        sandbox,
+        "two.yaml",
+        json!({"init_adapter": "model:tone", "eval_dataset": "held.jsonl"}),
+    );
+    run(sandbox, "submit two.yaml --wait");
+    run(sandbox, "adapters pull 2 --out second");
+    let record = sandbox.folder().join("second").join(VALIDATION_ROWS_FILE);
+    let record: Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
+    assert_eq!(record["rows"], 1);
+
+    write(sandbox, "test.jsonl", row("calm") + &row("secret") + &row("dry"));
+    let line = "eval job:2 --data test.jsonl --max-new-tokens 2";
+    let found = run(sandbox, line)[0].take();
+    assert!(found["rows"] == 2 && found["trained_rows"] == 1, "{found}");
+    says(sandbox, line, 0, "hides its training rows");
 }
 
 #[test]

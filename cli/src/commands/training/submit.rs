@@ -62,7 +62,10 @@ impl Submit {
         let spec = JobSpec { sweep_keys: changes.listed(), ..submitter.training(&planned)? };
         // A template of the recipe has displaced those of the model.
         let mut files = planned.inputs()?;
-        files.retain(|file| spec.inputs.iter().any(|it| it.file.blob == file.input().file.blob));
+        files.retain(|file| {
+            file.folder_of_private_prompts().is_some()
+                || spec.inputs.iter().any(|it| it.file.blob == file.input().file.blob)
+        });
         if disk.file.sweep.is_some() {
             output.warn("the recipe's `sweep` is left out; `fleetune sweep` runs its trials");
         }

@@ -14,6 +14,7 @@ pub mod images;
 mod memo;
 mod notes;
 mod outline;
+pub mod prompts;
 mod rows;
 pub mod tools;
 pub mod training;

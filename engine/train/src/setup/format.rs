@@ -51,6 +51,33 @@ pub(crate) fn inherited(order: &TrainOrder) -> Result<Option<ModelFormat>> {
 pub(crate) fn with_data(
     order: &TrainOrder,
     (recipe, spec): (&Recipe, &ModelSpec),
+    inherited: impl FnMut(&TrainOrder) -> Result<Option<ModelFormat>>,
+    earlier: Option<&State>,
+    mut inspection: Option<&mut Inspection>,
+    observer: &mut dyn Observer,
+) -> Result<(Option<ModelFormat>, TrainingData)> {
+    let (format, mut data) = with_all_rows(
+        order,
+        (recipe, spec),
+        inherited,
+        earlier,
+        inspection.as_deref_mut(),
+        observer,
+    )?;
+    if let Some(notice) = data.finish_validation(order, recipe)? {
+        observer.notice(notice);
+    }
+    let is_whole = inspection.is_none_or(|it| !it.is_partial());
+    for notice in check_references(recipe, format.as_ref(), &data, is_whole)? {
+        observer.notice(notice);
+    }
+    Ok((format, data))
+}
+
+/// Does the reading of [`with_data`]. The held-out rows still include those that are trained on.
+pub(crate) fn with_all_rows(
+    order: &TrainOrder,
+    (recipe, spec): (&Recipe, &ModelSpec),
     mut inherited: impl FnMut(&TrainOrder) -> Result<Option<ModelFormat>>,
     earlier: Option<&State>,
     mut inspection: Option<&mut Inspection>,
@@ -108,15 +135,7 @@ pub(crate) fn with_data(
         Inheritance::Nothing,
     ]);
     let ways = (Inheritance::Current, &former[..], message);
-    let (format, mut data) = stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
-    if let Some(notice) = data.finish_validation(order, recipe)? {
-        observer.notice(notice);
-    }
-    let is_whole = inspection.is_none_or(|it| !it.is_partial());
-    for notice in check_references(recipe, format.as_ref(), &data, is_whole)? {
-        observer.notice(notice);
-    }
-    Ok((format, data))
+    stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)
 }
 
 /// Reads the data, and returns it with the format in which the special tokens that it teaches are text.

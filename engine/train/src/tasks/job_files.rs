@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::ModelFormat;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_shared::Recipe;
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::job_folder::encoder_beside;
@@ -44,6 +47,16 @@ pub fn write_option_files(
 pub fn write_learned_among(weights: &Path, tasks: &TaskSet, folder: &Path) -> Result<PathBuf> {
     TrainedPrompts::read([weights])?.among(tasks.row_ids.all()).write(folder)?;
     Ok(folder.join(TRAINED_PROMPTS_FILE))
+}
+
+/// Returns the prompts and images of a recipe's `eval_tasks` at `path`.
+pub(crate) fn prompts_of_tasks(
+    path: &Path,
+    recipe: &Recipe,
+    format: &ModelFormat,
+) -> Result<Vec<PromptId>> {
+    let tasks = TaskSet::read(path, format, &EvalOptions::of_training(recipe, path, None)?)?;
+    Ok(tasks.row_ids.all().collect())
 }
 
 impl EvalOptions {

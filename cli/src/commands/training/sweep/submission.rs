@@ -85,7 +85,7 @@ pub(crate) fn specify(
     ) -> Result<(), Failure>,
 ) -> Result<SweepSpec, Failure> {
     let (mut seen, mut texts, mut spares_test_split) = (HashSet::new(), Vec::new(), false);
-    let mut validated = Vec::new();
+    let (mut validated, mut trials) = (Vec::new(), Vec::new());
     for Trial { recipe, mut keys, values } in trials_to_check(&disk.file).map_err(refused)? {
         let values = checked_values(values);
         if !seen.insert(json!(values).to_string()) {
@@ -103,6 +103,7 @@ pub(crate) fn specify(
         if let Ok(Some(checked)) = &checked {
             validated.extend(checked.validation_rows().map(<[u64]>::to_vec));
         }
+        trials.push(run.clone());
         visit(&values, run, checked)?;
     }
     require_common_rows(&disk.file, &validated)?;
@@ -110,7 +111,7 @@ pub(crate) fn specify(
     let mut visions = Vec::new();
     for values in file_values(&disk.file)? {
         let run = ResolvedRecipe::new(disk, with_files(&disk.file, &values)?)?;
-        let job = run.job(&mut submitter.uploads)?;
+        let job = run.job_for_trials(&trials, &mut submitter.uploads)?;
         visions.push(run.recipe.keys().vision.as_deref().cloned());
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
