@@ -15,7 +15,9 @@ use fleetune_data::{Dataset, ModelFormat};
 use fleetune_model::Model;
 use fleetune_model::input_gradient::input_gradient;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::result_check::{BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, precision_warning};
+use fleetune_shared::result_check::{
+    BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, bf16_remedy, precision_warning,
+};
 use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe};
 
 use crate::checkpoint::Inputs;
@@ -123,6 +125,49 @@ pub(crate) struct Findings {
     pub(crate) refusal: Option<EngineError>,
 }
 
+impl Findings {
+    /// Decides what the `metrics` of a comparison mean for a run.
+    fn add(
+        &mut self,
+        recipe: &Recipe,
+        comparison: Comparison,
+        metrics: Metrics,
+        observer: &mut dyn Observer,
+    ) {
+        let is_finite = metrics.values().all(|error| error.is_finite());
+        let fault = if is_finite {
+            precision_warning(recipe, &metrics)
+        } else {
+            Some(format!("{} gave a gradient that is not finite", comparison.activity()))
+        };
+        let is_allowed = recipe.keys().allows_imprecise_gradient();
+        match (fault, comparison) {
+            (Some(_), _) if is_allowed && is_finite => self.metrics.extend(metrics),
+            // No metric can tell the check of the result.
+            (Some(why), _) if is_allowed => observer.notice(Notice::warning(why)),
+            (Some(why), Comparison::Bf16) => {
+                let why = if is_finite { why } else { format!("{why}; {}", bf16_remedy(recipe)) };
+                self.refusal = Some(EngineError::input(format!(
+                    "{why}, or keep bfloat16 with `allow_imprecise_gradient: true`"
+                )));
+            }
+            (Some(why), Comparison::Int8) => {
+                self.leaves_int8 = true;
+                let percent = 100.0 * metrics[INT8_GRADIENT_ERROR];
+                let why = if is_finite {
+                    format!("`int8_matmul` puts the gradient of this base {percent:.0} % off")
+                } else {
+                    why
+                };
+                observer.notice(Notice::note(format!("the run goes on in floats, because {why}")));
+            }
+            // Whoever asks for INT8 wants to know its cost, also below the limit.
+            (None, Comparison::Int8) => self.metrics.extend(metrics),
+            (None, Comparison::Bf16) => {}
+        }
+    }
+}
+
 /// Makes `comparisons` on a [`row`].
 pub(crate) fn check(
     (recipe, row, data): (&Recipe, &[u32], Option<&Dataset>),
@@ -144,32 +189,9 @@ pub(crate) fn check(
             metrics => metrics?,
         };
         cache.inspect(|cache| cache.report(observer));
-        if metrics.values().any(|error| !error.is_finite()) {
-            let text = format!("{} gave a gradient that is not finite", comparison.activity());
-            observer.notice(Notice::warning(text));
-            continue;
-        }
-        match (precision_warning(recipe, &metrics), comparison) {
-            (Some(_), _) if recipe.keys().allows_imprecise_gradient() => {
-                findings.metrics.extend(metrics);
-            }
-            (Some(why), Comparison::Bf16) => {
-                findings.refusal = Some(EngineError::input(format!(
-                    "{why}, or keep bfloat16 with `allow_imprecise_gradient: true`"
-                )));
-                break;
-            }
-            (Some(_), Comparison::Int8) => {
-                findings.leaves_int8 = true;
-                observer.notice(Notice::note(format!(
-                    "the run goes on in floats, because `int8_matmul` puts the gradient of this \
-                     base {:.0} % off",
-                    100.0 * metrics[INT8_GRADIENT_ERROR]
-                )));
-            }
-            // Whoever asks for INT8 wants to know its cost, also below the limit.
-            (None, Comparison::Int8) => findings.metrics.extend(metrics),
-            (None, Comparison::Bf16) => {}
+        findings.add(recipe, comparison, metrics, observer);
+        if findings.refusal.is_some() {
+            break;
         }
     }
     Ok(findings)
@@ -189,4 +211,26 @@ fn relative_error(rounded: &[f32], exact: &[f32]) -> f64 {
     let difference: f64 = rounded.iter().zip(exact).map(|(a, b)| square(a - b)).sum();
     let norm: f64 = exact.iter().copied().map(square).sum();
     (difference / norm.max(f64::MIN_POSITIVE)).sqrt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::preflight::notes::Notes;
+
+    #[test]
+    fn a_gradient_that_is_not_finite_counts_as_spoiled() {
+        for (keys, is_spoiled) in [("", true), ("defaults_edition: 1", false)] {
+            let recipe = format!("model_name_or_path: m\ndataset_name: d\n{keys}");
+            let (recipe, mut found) = (Recipe::read(&recipe).unwrap(), Findings::default());
+            for (comparison, name) in
+                [(Comparison::Bf16, BF16_GRADIENT_ERROR), (Comparison::Int8, INT8_GRADIENT_ERROR)]
+            {
+                let metrics = Metrics::from([(name.into(), f64::NAN)]);
+                found.add(&recipe, comparison, metrics, &mut Notes::default());
+            }
+            assert_eq!([found.refusal.is_some(), found.leaves_int8], [is_spoiled; 2], "{keys}");
+            assert!(found.metrics.is_empty());
+        }
+    }
 }

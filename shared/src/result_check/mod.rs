@@ -23,7 +23,9 @@ pub use self::answers::ShownAnswer;
 use self::comparison::Comparison;
 use self::evidence::Finding;
 pub use self::learned::is_json_answer;
-pub use self::precision::{BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, precision_warning};
+pub use self::precision::{
+    BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, bf16_remedy, precision_warning,
+};
 use self::records::RunAnswers;
 use crate::{Recipe, ResultScores, StepMetrics};
 

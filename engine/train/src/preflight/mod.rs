@@ -12,7 +12,7 @@ pub mod all_rows;
 mod headers;
 pub mod images;
 mod memo;
-mod notes;
+pub(crate) mod notes;
 mod outline;
 pub mod prompts;
 mod rows;

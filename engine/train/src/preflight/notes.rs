@@ -6,7 +6,7 @@ use crate::Observer;
 
 /// Observer that keeps the notices, and the other lines of the log as notes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Notes(pub(super) Vec<Notice>);
+pub(crate) struct Notes(pub(super) Vec<Notice>);
 
 impl Observer for Notes {
     fn event(&mut self, event: TrainerEvent) {
