@@ -35,7 +35,8 @@ use super::references::check_references;
 use super::report::{Recorder, Report};
 use super::rewards::{Rewards, check_columns};
 use super::scorers::{Scorers, check_numbers, check_scorers, unmeasured_warning};
-use super::spoiled::stop_warnings;
+use super::spoiled::{refusal_of_default_stop, stop_warnings};
+use super::stops::Stops;
 use super::workload::{TokenLimit, Workload, Workloads};
 use crate::answering::tools::{offering, require_toolbox};
 use crate::result_cache::ResultCache;
@@ -118,7 +119,8 @@ impl Candidate {
         };
         let codec = TextCodec::of(candidate.format, spec)?;
         candidate.tasks.drop_needless_blocks(&codec, spec)?;
-        let (_, mut notes) = check_lengths(&candidate.tasks, &codec, spec, order.max_new_tokens)?;
+        let (_, mut notes) =
+            check_lengths(&candidate.tasks, &codec, spec, order.max_new_tokens, options.stops())?;
         notes.extend(check_references(
             &candidate.tasks,
             options.all_scorers(),
@@ -214,8 +216,9 @@ fn check_lengths(
     codec: &TextCodec,
     spec: &ModelSpec,
     max_new_tokens: usize,
+    stops: Stops<'_>,
 ) -> Result<(Workload, Vec<Notice>)> {
-    let mut workloads = Workloads::default();
+    let (mut workloads, mut refusal) = (Workloads::default(), None::<EngineError>);
     tasks.for_each(|item| {
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
         if let Some(prompt) = &task.prompt {
@@ -224,11 +227,17 @@ fn check_lengths(
                 .check_prompt(spec.max_position_embeddings, spec.vocab_size)
                 .map_err(at(&task.item))?;
         }
+        if refusal.is_none() && tasks.defaults.refuses_stopped_answers {
+            refusal = refusal_of_default_stop(&task, stops, codec);
+        }
         workloads.add(task, max_new_tokens);
         Ok(())
     })?;
     let (workload, limit) =
         (workloads.finish(), TokenLimit { tokens: max_new_tokens, key: LIMIT_KEY });
+    if let Some(error) = refusal.filter(|_| workload.has_exact_match()) {
+        return Err(error);
+    }
     let notes = tasks.notes().iter().map(|line| Notice::from_line(line));
     let notes = notes.chain(workload.notices(limit)).collect();
     Ok((workload, notes))
@@ -401,7 +410,8 @@ impl<'a> Evaluator<'a> {
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let codec = TextCodec::of(format, &spec)?;
         tasks.drop_needless_blocks(&codec, &spec)?;
-        let (workload, mut notes) = check_lengths(&tasks, &codec, &spec, order.max_new_tokens)?;
+        let (workload, mut notes) =
+            check_lengths(&tasks, &codec, &spec, order.max_new_tokens, self.options.stops())?;
         notes.extend(check_references(&tasks, self.options.all_scorers(), codec.markup(), true)?);
         notes.extend(warning.map(Notice::warning));
 

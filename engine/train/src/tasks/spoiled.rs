@@ -4,8 +4,9 @@ use fleetune_analysis::spoiled::{SpoiledRows, Spoiler};
 use fleetune_model::generate::{End, Response, TextCodec};
 use fleetune_shared::Notice;
 
-use super::encode::Encoded;
+use super::encode::{Encoded, at};
 use super::stops::Stops;
+use crate::EngineError;
 
 /// Returns what has spoiled the `response` to a task.
 pub(super) fn spoilers(
@@ -22,16 +23,38 @@ pub(super) fn spoilers(
         let kept = texts.iter().find_map(|stop| reply.content.strip_suffix(stop.as_str()));
         kept.unwrap_or(&reply.content).trim().is_empty()
     };
+    let found = [
+        (Spoiler::EmptiedByStop, is_emptied),
+        (Spoiler::StopInExpected, cuts_expected(task, stops, codec)),
+        (Spoiler::OverTokenLimit, task.is_cut_off()),
+    ];
+    found.into_iter().filter(|it| it.1).map(|it| it.0).collect()
+}
+
+/// Returns whether the texts that end the answer to a task cut each right answer.
+fn cuts_expected(task: &Encoded, stops: Stops<'_>, codec: &TextCodec) -> bool {
+    let texts = stops.texts_for(&task.item);
     let accepted =
         if texts.is_empty() { Vec::new() } else { task.item.accepted_texts(codec.markup()) };
     let is_cut =
         |answer: &String| texts.iter().any(|stop| cuts(stop, answer.trim(), stops.are_kept));
-    let found = [
-        (Spoiler::EmptiedByStop, is_emptied),
-        (Spoiler::StopInExpected, !accepted.is_empty() && accepted.iter().all(is_cut)),
-        (Spoiler::OverTokenLimit, task.is_cut_off()),
-    ];
-    found.into_iter().filter(|it| it.1).map(|it| it.0).collect()
+    !accepted.is_empty() && accepted.iter().all(is_cut)
+}
+
+/// Returns the refusal of a task that no model gets right because of a stop text that nobody has named.
+pub(super) fn refusal_of_default_stop(
+    task: &Encoded,
+    stops: Stops<'_>,
+    codec: &TextCodec,
+) -> Option<EngineError> {
+    let is_judged = task.prompt.is_some() && task.item.is_judged();
+    (is_judged && stops.texts.is_empty() && cuts_expected(task, stops, codec)).then(|| {
+        at(&task.item)(EngineError::input(
+            "the expected answer has an empty line, which ends an answer after few-shot examples; \
+             give `--stop` (in a stage, `stop`) a text that no answer contains, such as the start \
+             of each prompt",
+        ))
+    })
 }
 
 /// Returns whether a stop text removes a part of an answer.

@@ -98,7 +98,7 @@ impl Workload {
 
     /// Returns whether `exact_match` is measured. If most rows are essays, it would be near 0 for every model,
     /// replace the loss as the main score, and cost a long answer to each row.
-    fn has_exact_match(&self) -> bool {
+    pub(super) fn has_exact_match(&self) -> bool {
         self.matchable >= self.essays.max(1)
     }
 

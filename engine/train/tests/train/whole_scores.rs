@@ -312,7 +312,7 @@ fn answers_that_a_stop_text_spoils_are_counted() {
 }
 
 #[test]
-fn examples_are_written_as_in_training_and_name_the_line_that_ends_an_answer() {
+fn examples_are_written_as_in_training_and_their_empty_line_cuts_no_right_answer() {
     let options = |style: &str, template: &str| {
         let prompting = json!({"style": style, "prompt_template": "{{ text }}:", "completion_template": template});
         json!({"prompting": prompting, "fewshot_rows": [{"text": "Rain", "tags": "b,a"}]})
@@ -323,12 +323,21 @@ fn examples_are_written_as_in_training_and_name_the_line_that_ends_an_answer() {
         ("plain", "{{ tags }}", "Rain:b,a\n\nSand:", false),
         ("chat", " {{ tags }}", "assistant\n b,a<|im_end|>", true),
     ] {
-        let found = Evaluated::of(None, &rows, options(style, template));
+        let mut stopped = options(style, template);
+        stopped["stop"] = json!(["Rain"]);
+        let found = Evaluated::of(None, &rows, stopped);
         let prompt = found.read("answers.jsonl")[0]["prompt"].as_str().unwrap().to_owned();
         assert!(prompt.contains(example), "{prompt:?}");
         assert_eq!(found.rules().contains("rendered_examples"), is_corrected, "{template}");
-        let is_named =
-            found.notes.contains("contains the empty line that ends an answer after few-shot");
-        assert_eq!(is_named, style == "plain", "{}", found.notes);
+
+        let (out, data) = file("rows.jsonl", &lines(&rows));
+        let order = EvalOrder {
+            out: out.path().join("out"),
+            ..eval_order(fixture("models/tiny-llama"), data)
+        };
+        let unstopped = serde_json::from_value(options(style, template)).unwrap();
+        let ended = evaluate_with(&order, &unstopped, &mut Notes::default());
+        let is_refused = ended.is_err_and(|it| it.to_string().contains("has an empty line"));
+        assert_eq!(is_refused, style == "plain", "{template}");
     }
 }

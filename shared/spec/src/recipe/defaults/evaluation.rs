@@ -27,6 +27,8 @@ pub struct EvalDefaults {
     pub refuses_stray_text: bool,
     /// Whether expected numbers with decimal commas are refused, and not read as lists.
     pub refuses_decimal_commas: bool,
+    /// Whether expected answers that the empty line after few-shot examples would cut are refused.
+    pub refuses_stopped_answers: bool,
 }
 
 impl EvalDefaults {
@@ -43,6 +45,7 @@ impl EvalDefaults {
             suits_bleu_tokenizer: edition.default_since(2, true, false),
             refuses_stray_text: edition.default_since(2, true, false),
             refuses_decimal_commas: edition.default_since(2, true, false),
+            refuses_stopped_answers: edition.default_since(2, true, false),
         }
     }
 
