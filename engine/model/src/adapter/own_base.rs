@@ -6,12 +6,12 @@ use std::path::Path;
 
 use fleetune_compute::tensor::slices;
 use fleetune_spec::model_spec::ModuleSpec;
+use fleetune_spec::model_spec::packed::PackedConfig;
 use fleetune_spec::model_spec::packed::blocks::has_packed_weights;
-use fleetune_spec::model_spec::packed::{PackedConfig, PackedLayout};
 
 use super::disk::{TENSORS, load};
 use super::{Adapter, Layer, LoraLayer};
-use crate::weights::checkpoint::Checkpoint;
+use crate::weights::checkpoint::{Checkpoint, may_rescale};
 use crate::{EngineError, ModelFingerprint, Result, WeightFiles, spec_of};
 
 /// File in which a merge records the hashes of its inputs.
@@ -233,7 +233,7 @@ fn is_configured_rescaled(model: &Path) -> Result<bool> {
     let text = std::fs::read_to_string(&path).map_err(|e| EngineError::io(&path, e))?;
     let packed = PackedConfig::from_hf_config(&text)
         .map_err(|why| EngineError::input(format!("{}: {why}", path.display())))?;
-    Ok(packed.is_some_and(|it| !matches!(it.layout, PackedLayout::Gptq { .. })))
+    Ok(packed.as_ref().is_some_and(may_rescale))
 }
 
 #[cfg(test)]

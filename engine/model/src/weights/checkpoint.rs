@@ -73,6 +73,12 @@ enum Format {
     Mxfp4(Arc<UnreadMxfp4>),
 }
 
+/// Returns whether the library of a configuration may rescale channels. GPTQ never does, and the configuration of
+/// compressed-tensors does not name its algorithm.
+pub(crate) fn may_rescale(packed: &PackedConfig) -> bool {
+    !matches!(packed.layout, PackedLayout::Gptq { .. })
+}
+
 impl Checkpoint {
     pub(crate) fn open(shards: &[Shard], settings: FormatSettings) -> Result<Self> {
         let shards = Shards::open(shards)?;
@@ -166,11 +172,9 @@ impl Checkpoint {
         self.formats.values().any(|format| matches!(format, Format::Bitsandbytes(_)))
     }
 
-    /// Returns whether the weights are 4-bit integers of a library that may rescale their channels. GPTQ never
-    /// does, and the configuration of compressed-tensors does not name its algorithm.
+    /// Returns whether the weights are 4-bit integers of a library that may rescale their channels.
     pub(crate) fn may_be_rescaled(&self) -> bool {
-        let rescales = |it: &PackedConfig| !matches!(it.layout, PackedLayout::Gptq { .. });
-        self.settings.packed.as_ref().is_some_and(rescales)
+        self.settings.packed.as_ref().is_some_and(may_rescale)
             && self.formats.values().any(|format| matches!(format, Format::Int4(_)))
     }
 
