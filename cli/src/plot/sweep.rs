@@ -133,8 +133,11 @@ fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial
 }
 
 /// Returns the number and value of each complete trial, in their order. A complete group of seeds has
-/// its mean, at its last trial.
+/// its mean, at its last trial. Trials that are not comparable have none.
 fn ranked_values(view: &SweepView) -> Vec<Point> {
+    if !view.is_comparable() {
+        return Vec::new();
+    }
     if view.mean_over_seeds.is_some() {
         let mut groups = view.seed_groups();
         groups.sort_by_key(|group| group.trials.end);
@@ -205,7 +208,10 @@ impl SweepPlot<'_> {
         let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
         let (name, count) = (shortened(&self.wording.name(name), 40), trials.len());
         let metric = &self.metric.key;
-        let title = format!("{name}: {count} trials by {metric}, {better} is better");
+        let title = match self.view.is_comparable() {
+            true => format!("{name}: {count} trials by {metric}, {better} is better"),
+            false => format!("{name}: {count} trials whose {metric} is not comparable"),
+        };
         self.picture.text((WIDTH / 2.0, 22.0), &title, TITLE, HPos::Center);
         let used = MARKERS.iter().filter(|(it, _)| self.trials.iter().any(|t| t.marker == *it));
         let entry = |(marker, text): &(Marker, &str)| Entry {
@@ -221,8 +227,10 @@ impl SweepPlot<'_> {
             };
             entries.push(Entry::line(&text, Stroke::solid(BEST, 4.0)));
         }
-        entries.push(Entry::line("better", Stroke::solid(rank_colour(0.0), 4.0)));
-        entries.push(Entry::line("worse", Stroke::solid(rank_colour(1.0), 4.0)));
+        if self.view.is_comparable() {
+            entries.push(Entry::line("better", Stroke::solid(rank_colour(0.0), 4.0)));
+            entries.push(Entry::line("worse", Stroke::solid(rank_colour(1.0), 4.0)));
+        }
         let gap = 16.0;
         let mut x = (WIDTH - entries.iter().map(|entry| entry.width() + gap).sum::<f64>()) / 2.0;
         for entry in entries {
@@ -263,7 +271,10 @@ impl SweepPlot<'_> {
         let count = self.view.trials.len() as f64;
         let x = Axis::counting(count, 7);
         let best = if self.view.mean_over_seeds.is_some() { "best mean" } else { "best" };
-        let name = format!("{}, and {best} so far", self.metric.key);
+        let name = match self.view.is_comparable() {
+            true => format!("{}, and {best} so far", self.metric.key),
+            false => self.metric.key.clone(),
+        };
         let panel = Panel::draw(
             &mut self.picture,
             region,
@@ -365,6 +376,17 @@ mod tests {
         view.rungs = vec![1.0];
         view.mean_over_seeds = Some(2);
         assert_eq!(ranked_values(&view), [(2.0, 1.5)]);
+    }
+
+    #[test]
+    fn trials_that_are_not_comparable_are_neither_better_nor_worse() {
+        let mut view = halved([1.0, 2.0, 3.0]);
+        view.note = Some(fleetune_shared::sweep_ranking::UNLIKE_ROWS.into());
+        assert!(ranked_values(&view).is_empty());
+        let picture = sweep(&view, &[], |_| true, &Wording::default());
+        for word in ["better", "worse", "best"] {
+            assert!(!picture.texts().iter().any(|it| it.contains(word)), "{word}");
+        }
     }
 
     #[test]
