@@ -46,12 +46,16 @@ impl ResolvedRecipe {
         let inputs = self.commits.recorded_in(uploads.add(files));
         Ok(training_job(self.recipe.keys().clone(), inputs, self.spec.clone())?)
     }
+
+    /// Returns whether its job needs all its prompts at submission, to find those that a version has learned.
+    pub(crate) fn needs_all_prompts(&self) -> Result<bool, Failure> {
+        Ok(leaves_out_rows(self) && has_version(&self.files(None)?))
+    }
 }
 
 /// Gives each version among the `files` of a job the hashes of the rows that it has learned. `runs` read these files.
 fn add_learned_rows(files: &mut [InputFile], runs: &[&ResolvedRecipe]) -> Result<(), Failure> {
-    let has_version = files.iter().any(|it| it.folder_of_private_prompts().is_some());
-    if !has_version || !runs.iter().any(|run| leaves_out_rows(run)) {
+    if !has_version(files) || !runs.iter().any(|run| leaves_out_rows(run)) {
         return Ok(());
     }
     if runs.iter().any(|run| run.kept.iter().any(|it| it.role != InputRole::Reward)) {
@@ -75,6 +79,10 @@ fn add_learned_rows(files: &mut [InputFile], runs: &[&ResolvedRecipe]) -> Result
         *file = InputFile::new(file.role, folder.join(TRAINED_PROMPTS_FILE), None)?;
     }
     Ok(())
+}
+
+fn has_version(files: &[InputFile]) -> bool {
+    files.iter().any(|it| it.folder_of_private_prompts().is_some())
 }
 
 /// Returns whether a run has validation rows or tasks, and measures only the new ones.

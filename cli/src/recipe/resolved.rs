@@ -303,7 +303,7 @@ impl ResolvedRecipe {
     }
 
     /// Returns the files of [`Self::inputs`], or without `for_job` the rows as they are on this machine.
-    fn files(&self, for_job: Option<&FileOptions>) -> Result<Vec<InputFile>, Failure> {
+    pub(super) fn files(&self, for_job: Option<&FileOptions>) -> Result<Vec<InputFile>, Failure> {
         let mut files =
             Vec::from_iter(self.kept.iter().map(|it| InputFile::stored(it.role, &it.file)));
         for slot in &self.local_slots {

@@ -93,6 +93,12 @@ impl Checked {
         }
     }
 
+    /// Returns whether the check has read only the first rows.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.0.is_partial
+    }
+
     /// Returns the most tokens of a row that `task: generate` writes for the prompts that were read.
     #[must_use]
     pub fn generated_tokens_max(&self) -> Option<usize> {

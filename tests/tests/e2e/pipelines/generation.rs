@@ -235,6 +235,30 @@ fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows()
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_stage_that_continues_a_version_leaves_its_prompts_out_of_generated_rows() {
+    let fleet = Fleet::new();
+    fleet.write("taught.csv", "prompt,completion\nWho?,Me\n");
+    let keys = "model_name_or_path: demo, max_length: 64";
+    fleet.write("first.yaml", &format!("{{{keys}, max_steps: 1, dataset_name: taught.csv}}"));
+    fleet.run("submit first.yaml --wait");
+    fleet.run("model register 1 tone");
+
+    fleet.write("more.csv", "prompt,completion\nHi,Hello\n");
+    let draw = format!("{keys}, task: generate, max_completion_length: 4, dataset_name: rows.csv");
+    let tune = format!("{keys}, max_steps: 1, init_adapter: 'model:tone', dataset_name: more.csv");
+    let stages = format!(
+        "stages:
+  rows: {{recipe: {{{draw}}}}}
+  tuned: {{recipe: {{{tune}, eval_dataset: 'job:rows'}}}}"
+    );
+    fleet.write("stages.yaml", &stages);
+    fleet.run("pipeline stages.yaml --dry-run");
+    assert_eq!(fleet.run("pipeline stages.yaml --skip-check --wait")["phase"], "succeeded");
+    fleet.says("job logs 3", true, "validation rows also occur in the training rows");
+}
+
+#[test]
 fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     let fleet = Fleet::new();
     fleet.write("taught.csv", "instruction,output\nHi,Hello\n");

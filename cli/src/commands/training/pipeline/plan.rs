@@ -13,8 +13,8 @@ use fleetune_shared::recipe::settings::scorer::judge_names;
 use fleetune_shared::recipe::{Online, OverLength, RecipeKeys};
 use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
-    ArtifactKind, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice,
-    PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+    ArtifactKind, Device, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec,
+    Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::preflight::Checked;
 
@@ -402,6 +402,8 @@ impl<'a> Planner<'a, '_> {
         let inherited = of_adapter.over(&of_model);
         let (mut first, mut outlines, mut row_tokens) = (None, Vec::new(), None);
         let (mut seen, mut compared, mut by_values) = (HashSet::new(), HashSet::new(), Vec::new());
+        let mut is_partial = true;
+        let mut lacks_prompts = parents.iter().any(|it| it.result.partly_outlined.is_some());
         let mut visit = |values: &Values,
                          run: ResolvedRecipe,
                          verdict: Result<Option<Checked>, Failure>| {
@@ -410,6 +412,10 @@ impl<'a> Planner<'a, '_> {
             seen.extend(values.iter().map(|(key, value)| format!("{key}={value}")));
             let is_new = (first.is_none() || seen.len() > known) && outlines.len() < OUTLINES_MAX;
             let checked = verdict?.filter(|_| is_new);
+            if lacks_prompts && run.needs_all_prompts()? {
+                parents.iter().try_for_each(|it| it.complete_outline())?;
+                lacks_prompts = false;
+            }
             let mut result = StageResult::of(&run, model, inherited.clone(), &disk.folder)?;
             if let Some(checked) = checked {
                 let folder = new_folder(scratch)?;
@@ -417,6 +423,7 @@ impl<'a> Planner<'a, '_> {
                 result.outlines.push(folder.clone());
                 outlines.push(folder);
                 row_tokens = row_tokens.max(checked.generated_tokens_max());
+                is_partial = checked.is_partial();
             }
             by_values.push((values.clone(), result));
             first.get_or_insert(run);
@@ -439,7 +446,10 @@ impl<'a> Planner<'a, '_> {
                 .map_err(|error| Failure::io(&folder, &error))?;
             outlines.push(folder);
         }
-        let of_first = by_values[0].1.clone();
+        let mut of_first = by_values[0].1.clone();
+        if run.recipe.kind().makes_rows() && is_partial {
+            of_first.partly_outlined = Some(Box::new(run.order(PathBuf::new(), Device::Cpu)?));
+        }
         let mut text_readings = Vec::from_iter(by_values.iter().map(|(_, it)| it.text_readings[0]));
         let mut distinct = HashSet::new();
         text_readings.retain(|it| distinct.insert(*it));

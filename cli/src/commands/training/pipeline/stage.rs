@@ -11,7 +11,9 @@ use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys};
 use fleetune_shared::{
     ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe, StageNeed, StageSpec, StageWork,
+    TrainOrder,
 };
+use fleetune_train::preflight::prompts::write_whole_outline;
 
 use super::base::Base;
 use super::file::refused;
@@ -40,6 +42,8 @@ pub(super) struct StageResult {
     pub(super) outlines: Vec<PathBuf>,
     /// Most tokens of a row that it generates, if that is known.
     pub(super) row_tokens: Option<usize>,
+    /// Order that generates its rows, if their outline lacks prompts because no check has read them all.
+    pub(super) partly_outlined: Option<Box<TrainOrder>>,
     /// Scorers of the training behind it; for a sweep, those of the first trial.
     pub(super) scoring: Scoring,
     /// Files of that training's rows; none if a stage generates them.
@@ -70,6 +74,7 @@ impl StageResult {
             prompting: run.prompting(inherited)?,
             outlines: Vec::new(),
             row_tokens: None,
+            partly_outlined: None,
             scoring: Scoring::of(&run.recipe, folder),
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
             training_file_options: FileOptions::of(run.recipe.keys()),
@@ -125,6 +130,14 @@ impl StageResult {
 }
 
 impl PlannedStage {
+    /// Gives the outline of its rows all their prompts.
+    pub(super) fn complete_outline(&self) -> Result<(), Failure> {
+        let Some(order) = &self.result.partly_outlined else { return Ok(()) };
+        write_whole_outline(order, &self.result.folder()).map_err(|it| {
+            Failure::from(it).within(&format!("the prompts of `{}`", self.spec.result_name()))
+        })
+    }
+
     /// Returns an error unless the base and the kind of its result are known now.
     pub(super) fn require_known_result(&self) -> Result<(), Failure> {
         let swept = recipe_of_stage(&self.spec).and_then(|recipe| {
