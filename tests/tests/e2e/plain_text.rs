@@ -132,13 +132,17 @@ fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
     assert!(!is_trained(&loss("out --data chapters --sample-by line")));
 
     let base = format!("{} --data chapters/1.txt", small_model().display());
-    lab.run(&format!("eval {base}"), 0, "`--sample-by document` reads it whole");
+    assert_eq!(
+        loss(&format!("{base} --block-tokens 64")),
+        loss(&format!("{base} --sample-by document --block-tokens 64"))
+    );
+    assert_eq!(loss(&base), loss(&format!("{base} --sample-by document --block-tokens 512")));
     let by_recipe = loss(&format!("{base} --recipe book.yaml"));
     assert_eq!(by_recipe, loss(&format!("{base} --sample-by document --block-tokens 64")));
     assert_ne!(by_recipe, loss(&base));
     assert_eq!(
         loss(&format!("{base} --recipe book.yaml --sample-by line --block-tokens 0")),
-        loss(&base)
+        loss(&format!("{base} --sample-by line"))
     );
     // A table stays one.
     lab.write("asked.txt", "question\tanswer\nWho?\tWe\n");

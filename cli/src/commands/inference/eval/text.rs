@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use fleetune_data::encoding::asked::TaskRow;
-use fleetune_data::rows::running_text::PlainText;
+use fleetune_data::rows::running_text::{BLOCK_TOKENS, PlainText};
 use fleetune_data::{Next, RowReader};
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::Prompting;
@@ -20,6 +20,9 @@ use crate::recipe::TextReading;
 
 /// Tokens that a text can have beyond its bytes: BOS, EOS and a leading space.
 const ADDED_TOKENS_MAX: usize = 3;
+/// Reading of running text for which nothing names a unit.
+const RUNNING_TEXT: TextReading =
+    TextReading { sample_by: Some(SampleBy::Document), block_tokens: Some(BLOCK_TOKENS as usize) };
 
 impl EvalRequest {
     /// Returns whether the flags and the recipe leave it to the training how plain text is read.
@@ -40,12 +43,18 @@ impl EvalRequest {
         of_training: TextReading,
         trained: &Prompting,
     ) -> Result<Vec<Notice>, Failure> {
-        let (given, inherited) = (self.keys.text_reading(), self.text_of_recipe.over(of_training));
+        let (given, named) = (self.keys.text_reading(), self.text_of_recipe.over(of_training));
+        let is_running = self.data.text.as_ref().is_some_and(|it| it.running.is_some());
+        let (inherited, like) = if is_running && given.over(named).sample_by.is_none() {
+            (named.over(RUNNING_TEXT), "as a training would read it")
+        } else {
+            (named, "as in training")
+        };
         let mut notices = Vec::new();
         let mut unit = given.sample_by;
-        if let Some(text) = self.data.text.as_ref().filter(|_| unit.is_none()) {
+        if self.data.text.is_some() && unit.is_none() {
             unit = inherited.sample_by.filter(|it| *it != SampleBy::Line);
-            notices.push(unit_notice(text, inherited.sample_by));
+            notices.push(unit_notice(inherited.sample_by.map(|it| (it, like))));
         }
         set_text_reading(&mut self.options, unit, given.block_tokens);
         let (None, Some(tokens)) = (given.block_tokens, inherited.block_tokens) else {
@@ -57,8 +66,8 @@ impl EvalRequest {
         if self.judge_texts(&self.rows_for(trained)?, trained, may_exceed)? {
             set_text_reading(&mut self.options, unit, Some(tokens));
             notices.push(Notice::note(format!(
-                "plain text is measured in blocks of up to {tokens} tokens if a text is longer, as \
-                 in training; `--block-tokens` sets another size"
+                "plain text is measured in blocks of up to {tokens} tokens if a text is longer, \
+                 {like}; `--block-tokens` sets another size"
             )));
         }
         Ok(notices)
@@ -112,18 +121,12 @@ fn text_bytes(reader: &RowReader, row: &Map<String, Value>) -> Option<usize> {
     }
 }
 
-/// Says what a row of a text file is if no flag names that.
-fn unit_notice(text: &PlainText, inherited: Option<SampleBy>) -> Notice {
-    match inherited {
-        Some(unit) => Notice::note(format!(
-            "the data is plain text, and {}, as in training; `--sample-by` sets another unit",
-            PlainText { unit, running: None }.row()
-        )),
-        None => text.warning("--sample-by").unwrap_or_else(|| {
-            let row = text.row();
-            Notice::note(format!(
-                "the data is plain text, and {row}; `--sample-by` sets another unit"
-            ))
-        }),
-    }
+/// Says what a row of a text file is if no flag names that. `inherited` has the unit and its reason.
+fn unit_notice(inherited: Option<(SampleBy, &str)>) -> Notice {
+    let unit = inherited.map_or(SampleBy::Line, |(unit, _)| unit);
+    let row = PlainText { unit, running: None }.row();
+    let like = inherited.map(|(_, like)| format!(", {like}")).unwrap_or_default();
+    Notice::note(format!(
+        "the data is plain text, and {row}{like}; `--sample-by` sets another unit"
+    ))
 }
