@@ -45,11 +45,11 @@ pub(crate) struct EvalKeys {
     #[arg(long, value_name = "BOOL")]
     quoting: Option<bool>,
     /// Part of a text file that is a row: line, paragraph or document [default: that of the recipe
-    /// or of the model's training, or else line]
+    /// or of the model's training, or else line, but document for running text]
     #[arg(long, value_name = "UNIT", value_parser = parse_unit)]
     sample_by: Option<SampleBy>,
     /// Measure plain text in blocks of this many tokens, or with 0 whole [default: the `max_length` of
-    /// a recipe or a training that splits texts, or else 0]
+    /// a recipe or a training that splits texts, or else 0, but 512 for running text]
     #[arg(long, value_name = "COUNT", value_parser = parse_block_tokens)]
     block_tokens: Option<u32>,
     /// Folder of the images, absolute or relative to the file of the rows [default: that of --recipe,
