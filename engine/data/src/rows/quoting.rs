@@ -3,6 +3,7 @@
 //!
 //! The whole file decides, so that all of its rows are read in one way.
 
+use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::path::Path;
 
@@ -26,7 +27,11 @@ impl Finding {
     /// errors give no finding, and the reading of rows reports them when it comes to their place.
     pub(super) fn of<R: BufRead>(open: impl Fn() -> Result<R>, dialect: Dialect) -> Option<Self> {
         let (mut enclosed, mut stray, mut width) = (0_u64, 0_u64, None);
+        // Lines that are empty or have a single text, as those within a quoted cell mostly are.
+        let (mut thin, mut last) = (BTreeSet::new(), 0);
         let plain = csv::check(open().ok()?, dialect.unquoted(), |record| {
+            thin.extend(last + 1..record.line + u64::from(record.filled() < 2));
+            last = record.line;
             for cell in record.texts().filter(|cell| cell.contains('"')) {
                 *(if is_enclosed(cell) { &mut enclosed } else { &mut stray }) += 1;
             }
@@ -37,12 +42,13 @@ impl Finding {
         if plain != Ok(Next::Row) {
             return None;
         }
-        let (mut joined, mut swallowed) = (None, 0);
+        let (mut joined, mut swallowed, mut are_rows) = (None, 0, true);
         let quoted = csv::check(open().ok()?, dialect, |record| {
             let breaks: usize = record.texts().map(line_breaks).sum();
             if breaks > 0 {
                 joined.get_or_insert((record.line, breaks + 1));
                 swallowed += breaks;
+                are_rows &= thin.range(record.line..=record.line + breaks as u64).next().is_none();
             }
             Next::Row
         });
@@ -53,7 +59,7 @@ impl Finding {
             // Any line is a complete row of one column.
             (Ok(_), Some((line, lines))) if width > Some(1) => {
                 // Two lines of prose may well have one comma each.
-                let is_clear = is_plain && (dialect.has_tabs() || swallowed > 1);
+                let is_clear = is_plain && are_rows && (dialect.has_tabs() || swallowed > 1);
                 Some(Self::Joined { line, lines, is_clear })
             }
             _ => None,

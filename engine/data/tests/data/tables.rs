@@ -63,6 +63,9 @@ fn a_cell_over_complete_rows_stays_only_in_stored_work() {
     let doubtful = "a,b\nc,\"Dear Ann\nyes, please\"\n";
     let found = read("a.csv", doubtful, None).unwrap();
     assert!(found.notes.contains("line 2") && found.rows.len() == 1, "{found:?}");
+    for text in ["a,b\nc,\"Dear Ann\n\nyes, please\"\n", "a\tb\t\nc\t\"d\ne\"\t\n"] {
+        assert_eq!(read("a.csv", text, None).unwrap().rows.len(), 1, "{text}");
+    }
     assert_eq!(read("a.csv", format!("{doubtful}d,\"e, f\"\n"), None).unwrap().notes, "");
 }
 
@@ -142,8 +145,9 @@ proptest! {
         let strict = read("a.csv", &bytes, Some(true));
         match (read("a.csv", &bytes, None), strict) {
             (Ok(found), Ok(strict)) => {
-                prop_assert_eq!(found.notes.is_empty(), found.rows.len() == twin.len());
-                prop_assert_eq!(found.rows, strict.rows);
+                prop_assert_eq!(found.notes.is_empty(), strict.rows.len() == twin.len());
+                let is_plain = found.notes.contains("are read as text");
+                prop_assert_eq!(found.rows, if is_plain { twin } else { strict.rows });
             }
             (Ok(found), Err(_)) => prop_assert!(found.rows == twin && !found.notes.is_empty()),
             (Err(_), strict) => prop_assert!(strict.is_err()),
