@@ -203,8 +203,8 @@ fn columns_follow_their_prompts_through_mixing_and_holding_out() {
 
     files.held_out = files.sets.remove(1);
     let held_out = sets(&bench, &files, "eval_dataset: b", 9).unwrap().held_out.unwrap();
-    assert!(held_out.notes[0].starts_with("5 of 20 validation rows"), "{:?}", held_out.notes);
-    assert!(held_out.notes[0].contains("validation reward"));
+    let are_trained = Vec::from_iter((20..40).map(|n| n >= 35));
+    assert_eq!(numbers(&held_out.without(&are_trained).unwrap()), Vec::from_iter(20..35));
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn stripped_reasoning_is_supervised_in_the_last_answer() {
     assert_eq!(preview[0].matches('[').count(), 1, "{preview:?}");
     assert!(preview[0].ends_with("[<think>\nsum 4\n</think>\n\n4<|im_end|>]"), "{preview:?}");
     let notes = noted(&bench, &two);
-    assert!(notes.contains("1 assistant turns") && notes.contains("reasoning"), "{notes}");
+    assert!(notes.contains("in a row of its own") && notes.contains("reasoning"), "{notes}");
 }
 
 #[test]

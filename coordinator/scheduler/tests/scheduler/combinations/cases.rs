@@ -8,6 +8,7 @@ use fleetune_scheduler::admit::pipeline::duplicate_warning;
 use fleetune_scheduler::explain::dry_run;
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_shared::ending::Ending;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
@@ -27,13 +28,17 @@ fn begun(study: Study) -> Lab {
 }
 
 fn use_first_edition(pipeline: &mut PipelineSpec) {
+    change_recipes(pipeline, |keys| keys.defaults_edition = Some(1));
+}
+
+fn change_recipes(pipeline: &mut PipelineSpec, change: fn(&mut RecipeKeys)) {
     for stage in &mut pipeline.stages {
         match &mut stage.work {
-            StageWork::Sweep { spec } => spec.recipe.defaults_edition = Some(1),
+            StageWork::Sweep { spec } => change(&mut spec.recipe),
             StageWork::Job { spec } => {
                 if let Work::Train { recipe } = &mut spec.work {
                     let mut keys = recipe.keys().clone();
-                    keys.defaults_edition = Some(1);
+                    change(&mut keys);
                     **recipe = keys.into_accepted().unwrap();
                 }
             }
@@ -230,8 +235,16 @@ fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
 
 #[test]
 fn the_edition_of_the_defaults_does_not_hide_a_file_that_runs_already() {
-    let lab = begun(Study::new("grid", 2));
-    let (spec, tests) = Study::new("grid", 2).pipeline();
+    let name_defaults = |pipeline: &mut PipelineSpec| {
+        change_recipes(pipeline, |keys| {
+            keys.load_best_model_at_end = Some(false);
+            keys.split_seed = keys.test_split_size.as_ref().map(|_| 42);
+        });
+    };
+    let mut lab = Lab::new(Study::new("grid", 2), 0);
+    lab.submit_changed(name_defaults);
+    let (mut spec, tests) = lab.study.pipeline();
+    name_defaults(&mut spec);
     let mut spec = admit::pipeline(lab.state(), spec, &tests).unwrap().spec;
     use_first_edition(&mut spec);
     assert!(duplicate_warning(lab.state(), &spec).is_some());

@@ -58,7 +58,11 @@ pub(super) struct History {
 pub(super) fn identity(job: &Job) -> String {
     let mut inputs = Vec::from_iter(job.spec.to_spec().inputs.iter().map(|it| it.file.blob));
     inputs.sort_unstable();
-    format!("{} {:?} {inputs:?}", job.spec.kind().name(), job.spec.sweep_keys)
+    let edition = match job.spec.to_work() {
+        fleetune_shared::Work::Train { recipe } => Some(recipe.keys().edition()),
+        _ => None,
+    };
+    format!("{} {edition:?} {:?} {inputs:?}", job.spec.kind().name(), job.spec.sweep_keys)
 }
 
 /// Returns an invented loss, which is lowest at a rate of 3e-4 and falls with the steps.

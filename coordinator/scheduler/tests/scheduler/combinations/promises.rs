@@ -3,7 +3,7 @@
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::ending::Ending;
 use fleetune_shared::sweep_view::final_result;
-use fleetune_shared::view_query::GroupKind;
+use fleetune_shared::view_query::{FoundName, GroupKind};
 use fleetune_shared::{EvalSpec, FailureKind, JobId, JobSelection, Limits, Work};
 
 use super::lab::{Lab, identity};
@@ -136,7 +136,9 @@ pub(super) fn hints_work(lab: &mut Lab) {
     for message in messages.iter().filter(|it| !it.contains("after the end of pipeline")) {
         let saved = (lab.state().clone(), lab.history.clone());
         for line in message.split('`').filter_map(|part| part.strip_prefix("fleetune ")) {
-            if let Err(why) = run(lab, &Vec::from_iter(line.split(' '))) {
+            // A client sends the stored name.
+            let words = line.split(' ').map(|it| it.strip_suffix(FoundName::FIRST).unwrap_or(it));
+            if let Err(why) = run(lab, &Vec::from_iter(words)) {
                 panic!("`{line}` fails with: {why}; it was proposed in: {message}");
             }
         }

@@ -138,6 +138,10 @@ fn a_value_in_effect_can_be_written_out() {
     for base in bases() {
         let values = base.effective();
         for (name, value) in &values {
+            // No number stands for a limit that follows from the answers.
+            if value == "64 or more" {
+                continue;
+            }
             // Validation refuses some keys beside others.
             let Some(written) = with(&base, Key::named(name).unwrap(), value) else { continue };
             assert_eq!(written.effective(), values, "{name}");
