@@ -29,6 +29,12 @@ impl Commonest {
     pub fn into_text(self) -> Option<String> {
         self.leader.map(|(_, Reverse(text))| text)
     }
+
+    /// Returns `None` unless a text was counted twice. Any other text is only the answer of its own row.
+    #[must_use]
+    pub fn into_repeated_text(self) -> Option<String> {
+        self.leader.filter(|(count, _)| *count > 1).map(|(_, Reverse(text))| text)
+    }
 }
 
 #[cfg(test)]

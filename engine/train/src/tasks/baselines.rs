@@ -17,7 +17,7 @@ use super::references::{ScorerReferences, expected_of};
 use crate::scoring::without_reasoning;
 use crate::{EngineError, Result};
 
-/// The text scorers of an evaluation, with the reply that its rows expect most often.
+/// The text scorers of an evaluation, with the reply that its rows expect most often, if one repeats.
 pub(super) struct Baselines {
     pub(super) references: Vec<ScorerReferences>,
     commonest: Option<String>,
@@ -36,7 +36,7 @@ impl Baselines {
                 Ok(())
             })?;
         }
-        Ok(Self { references, commonest: commonest.into_text() })
+        Ok(Self { references, commonest: commonest.into_repeated_text() })
     }
 
     /// Returns the correction that its scorers have, if any.

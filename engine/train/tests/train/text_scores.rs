@@ -83,9 +83,13 @@ fn bleu_is_that_of_the_corpus_and_rouge_a_mean() {
     assert_eq!(lines[1]["score_counts"], json!({"bleu": {"bleu": [4, 7, 4, 2, 0, 0, 4, 3, 2, 1]}}));
     assert_eq!(lines[2]["scores"], json!({"bleu": null, "rougeL": null}));
     assert!(lines[2].get("score_counts").is_none() && lines[2].get("baselines").is_none());
-    // The question shares one of its four words with the reference's six, and "It is cold." two.
+    // The question shares one of its four words with the reference's six.
     let baselines = &lines[1]["baselines"];
     assert!(is(&baselines["copied_question"]["scores"]["rougeL"], 0.2), "{baselines}");
+    assert!(baselines.get("commonest_answer").is_none(), "no answer repeats: {baselines}");
+    let repeated = [json!("It is cold."), answers[1].clone(), json!("It is cold.")];
+    let (_, lines) = evaluated(&repeated, &[json!("bleu"), json!("rougeL")]).unwrap();
+    let baselines = &lines[1]["baselines"];
     assert!(is(&baselines["commonest_answer"]["scores"]["rougeL"], 4.0 / 9.0), "{baselines}");
     assert!(baselines["commonest_answer"]["score_counts"]["bleu"].is_object());
 
