@@ -264,7 +264,15 @@ impl FolderOutput {
             unshare(&self.target.join(name))?;
         }
         let weights = before.weights()?;
-        let written = write().map_err(Into::into);
+        let is_missing = |path: &&Path| matches!(path.try_exists(), Ok(false));
+        let new_folders = Vec::from_iter(self.target.ancestors().take_while(is_missing));
+        let written: Result<T, Failure> = write().map_err(Into::into);
+        if written.is_err() {
+            for folder in new_folders {
+                // This fails for one with content, such as a checkpoint.
+                let _ = std::fs::remove_dir(folder);
+            }
+        }
         let written = written.and_then(|it| self.remove_other_kind(&weights, output).map(|()| it));
         if let Some(earlier) = earlier {
             match Contents::read(&self.target) {

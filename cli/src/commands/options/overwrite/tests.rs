@@ -222,3 +222,18 @@ fn every_output_of_every_command_is_tried_on_a_file_of_the_user() {
     outputs.retain(|output| !tests.contains(&format!("\"{output}\"")));
     assert!(outputs.is_empty(), "add {outputs:?} to e2e/outputs.rs, or an input to NOT_OUTPUTS");
 }
+
+#[test]
+fn a_failed_command_leaves_no_empty_folder_of_its_own() {
+    let home = Home::with("");
+    fs::create_dir(home.at("old")).unwrap();
+    for name in ["old", "old/new/out"] {
+        let out = home.at(name);
+        let written = KEEP.folder_of_run(&out, NO_INPUTS).unwrap().write(&quiet(), || {
+            fs::create_dir_all(&out).unwrap();
+            Err::<(), _>(Failure::usage("no rows"))
+        });
+        assert!(written.is_err());
+        assert!(home.at("old").is_dir() && !home.at("old/new").exists());
+    }
+}
