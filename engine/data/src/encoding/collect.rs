@@ -12,7 +12,7 @@ use super::left_out::LeftOut;
 use super::remarks::{Remark, Remarks};
 use super::scan::PROBLEMS_MAX;
 use super::store::RowWriter;
-use super::tokenised::{Pending, Tokenised};
+use super::tokenised::{Pending, Placed, Tokenised, Waiting};
 use super::truncation::{ImageLength, keep, truncated};
 use super::unmasked::UnmaskedRows;
 use crate::Result;
@@ -167,7 +167,7 @@ impl<'a> RowCollector<'a> {
 
     /// Starts to tokenise the waiting lines on all cores, and stores those of the call before.
     /// [`Self::encode`] must follow the last call.
-    pub(crate) fn begin(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
+    pub(crate) fn begin(&mut self, waiting: &mut Placed<Waiting>) -> Result<()> {
         let lines = std::mem::replace(waiting, Vec::with_capacity(waiting.len()));
         let begun = Pending::begin(lines, self.encoder.clone())?;
         // After an error the later lines are not stored, so that it stays the first one.
@@ -177,7 +177,7 @@ impl<'a> RowCollector<'a> {
     }
 
     /// Tokenises the waiting lines on all cores, and stores all lines so far in order.
-    pub(crate) fn encode(&mut self, waiting: &mut Vec<(String, Result<Line>)>) -> Result<()> {
+    pub(crate) fn encode(&mut self, waiting: &mut Placed<Waiting>) -> Result<()> {
         self.begin(waiting)?;
         self.store_pending()
     }

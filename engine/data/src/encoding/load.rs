@@ -13,6 +13,7 @@ use super::empty_prompts::EmptyPrompts;
 use super::encode::Encoder;
 use super::expected_columns::ExpectedColumns;
 use super::left_out::LeftOut;
+use super::prompt_id::{PromptId, with_trimmed_cells};
 use super::remarks::Remark;
 use super::scan::{Extent, Scan};
 use super::shorten::{self, Shortener};
@@ -122,6 +123,7 @@ fn tokenise(
     let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules)?
         .with_specials_of(tokenizer)
         .with_tools(source.tools)?;
+    let unused_parser = parser.clone();
     let shortener = shortener_of(source)?;
     let mut shortened = 0;
     let mut reader = source.options.for_layout(&layout_of(settings)).reader()?;
@@ -185,6 +187,23 @@ fn tokenise(
                         collector.unread.add(format!("column `{name}`"), &place);
                     };
                     let purpose = reading.purpose(settings);
+                    let trimmed = rules.settings().mends_rows.then(|| with_trimmed_cells(&columns));
+                    // Another parser reads it, so that the notes count each row once.
+                    let trimmed = trimmed.flatten().and_then(|row| {
+                        let mut other = unused_parser.clone();
+                        other.recoding = parser.recoding.clone();
+                        let mut ignore = |_: &str| {};
+                        let uses = shorten::read(
+                            shortener.as_ref(),
+                            &mut other,
+                            row,
+                            purpose,
+                            &mut ignore,
+                        )
+                        .ok()?;
+                        let line = uses.prompt.or(uses.example.flatten())?;
+                        line.samples.first().map(PromptId::of)
+                    });
                     let uses = shorten::read(
                         shortener.as_ref(),
                         &mut parser,
@@ -226,7 +245,7 @@ fn tokenise(
                             None
                         }
                         Some(line) => {
-                            let line = line.map_err(|why| at(&place, why));
+                            let line = line.map(|it| (it, trimmed)).map_err(|why| at(&place, why));
                             Some((place, line))
                         }
                     }

@@ -14,13 +14,15 @@
 //! Roles, surrounding white space and the default system message do not count, so a question is the
 //! same as a text and as a message. Without a chat template, that message and Alpaca's preamble are a
 //! part of the text. Results store hashes of these values, so the rules must not change.
+//!
+//! A template can put the white space around a cell inside the prompt, so a row has two [`PromptIds`].
 
 use std::borrow::Cow;
 
 use fleetune_images::image::Image;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use super::asked::TaskRow;
+use super::asked::{RowReader, TaskRow};
 use super::example::Example;
 use crate::batch::Row;
 use crate::chat::conversation::{Conversation, Message, Role};
@@ -31,6 +33,66 @@ use crate::format::Sample;
 /// First 64 bits of the BLAKE3 hash of a prompt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PromptId(pub u64);
+
+/// Identities of a row's prompt. They are equal for most rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PromptIds {
+    /// That of the row with trimmed cells, which splits compare and results store.
+    pub trimmed: PromptId,
+    /// That of the row as its file has it, which results of the first edition store.
+    pub written: PromptId,
+}
+
+impl PromptIds {
+    /// Returns those of `row`, which `reader` has read as `task`.
+    #[must_use]
+    pub fn of_row(reader: &RowReader, row: &Map<String, Value>, task: &TaskRow) -> Option<Self> {
+        let written = PromptId::of_task(task)?;
+        // A row that is valid only as written has one identity.
+        let trimmed = with_trimmed_cells(row).and_then(|row| reader.read_task(&row).ok());
+        let trimmed = trimmed.as_ref().and_then(PromptId::of_task).unwrap_or(written);
+        Some(Self { trimmed, written })
+    }
+
+    /// Iterates over those that differ.
+    pub fn both(self) -> impl Iterator<Item = PromptId> {
+        let written = (self.written != self.trimmed).then_some(self.written);
+        std::iter::once(self.trimmed).chain(written)
+    }
+}
+
+impl From<PromptId> for PromptIds {
+    fn from(id: PromptId) -> Self {
+        Self { trimmed: id, written: id }
+    }
+}
+
+/// Returns a row without the white space around its texts; `None` if it has none.
+pub(crate) fn with_trimmed_cells(row: &Map<String, Value>) -> Option<Map<String, Value>> {
+    row.values().any(is_padded).then(|| {
+        let mut row = row.clone();
+        row.values_mut().for_each(trim);
+        row
+    })
+}
+
+fn is_padded(cell: &Value) -> bool {
+    match cell {
+        Value::String(text) => text.trim().len() < text.len(),
+        Value::Array(items) => items.iter().any(is_padded),
+        Value::Object(fields) => fields.values().any(is_padded),
+        _ => false,
+    }
+}
+
+fn trim(cell: &mut Value) {
+    match cell {
+        Value::String(text) => *text = text.trim().to_owned(),
+        Value::Array(items) => items.iter_mut().for_each(trim),
+        Value::Object(fields) => fields.values_mut().for_each(trim),
+        _ => {}
+    }
+}
 
 impl PromptId {
     /// Returns that of a row of an evaluation; `None` if the row has neither a question nor a text.
@@ -170,7 +232,6 @@ mod tests {
     use fleetune_spec::recipe::Prompting;
 
     use super::*;
-    use crate::encoding::asked::RowReader;
 
     fn id(row: &Value) -> PromptId {
         let reader = RowReader::new(&Prompting::default(), true).unwrap();
@@ -221,6 +282,22 @@ mod tests {
         assert_eq!(std::collections::BTreeSet::from_iter(rows.iter().map(id)).len(), rows.len());
         let answered = |last: u32| json!({"input_ids": [1, 5, last], "labels": [-100, -100, last]});
         assert_eq!(id(&answered(6)), id(&answered(7)));
+    }
+
+    #[test]
+    fn white_space_around_a_cell_does_not_count_in_a_template() {
+        let mut prompting = Prompting::default();
+        prompting.layout.prompt_template = Some("Text: {{ text }}\nAnswer:".into());
+        prompting.layout.completion_template = Some(" {{ kind }}".into());
+        let reader = RowReader::new(&prompting, false).unwrap();
+        let [bare, padded, other] = ["a b", " a b ", "a  b"].map(|text| {
+            let row = json!({"text": text, "kind": "ham"});
+            let row = row.as_object().unwrap();
+            PromptIds::of_row(&reader, row, &reader.read_task(row).unwrap()).unwrap()
+        });
+        assert_eq!(padded.trimmed, bare.written);
+        assert_eq!(padded.written, PromptId::of_texts(["Text:  a b \nAnswer:"]));
+        assert_ne!(other.trimmed, bare.trimmed);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! rows are in memory, whatever the size of the dataset.
 //!
 //! ```text
-//!   tokens, 4 bytes each │ row ends, then prompts, 8 bytes each │ Tail as JSON │ hash and length of Tail │ magic
+//!   tokens, 4 bytes each │ row ends, 8 each │ prompts, 16 each │ Tail as JSON │ hash and length of Tail │ magic
 //! ```
 //!
 //! A token is its id, with the highest bit set if the token is trained on. All numbers are
@@ -20,7 +20,7 @@ use fleetune_spec::progress;
 use fleetune_spec::progress::ProgressReader;
 use serde::{Deserialize, Serialize};
 
-use super::prompt_id::PromptId;
+use super::prompt_id::{PromptId, PromptIds};
 use super::row_images::RowImages;
 use crate::batch::{IGNORED, Row, TokenRow};
 use crate::record::Record;
@@ -29,7 +29,7 @@ use crate::{BasicError, Result};
 
 const SUPERVISED: u32 = 1 << 31;
 const TOKEN_BYTES: u64 = 4;
-const MAGIC: &[u8; 8] = b"fltokens";
+const MAGIC: &[u8; 8] = b"fltoken2";
 const FOOTER_BYTES: u64 = 32 + 8 + 8;
 /// Maximum size of the tail. The tail of a valid file is far smaller.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
@@ -86,7 +86,7 @@ pub(crate) struct RowStore {
     /// End offset of each row, in tokens.
     ends: Vec<u64>,
     /// Prompt of each row. They are no part of `hash`, which checkpoints have.
-    prompts: Vec<PromptId>,
+    prompts: Vec<PromptIds>,
     hash: BlobHash,
     taught: Taught,
 }
@@ -111,7 +111,7 @@ impl RowStore {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&bytes);
         let hash = checksum(hasher, &ends);
-        let prompts = rows.iter().map(PromptId::of_tokens).collect();
+        let prompts = rows.iter().map(|row| PromptIds::from(PromptId::of_tokens(row))).collect();
         Self { tokens: TokenBytes::Memory(bytes), images: None, ends, prompts, hash, taught }
     }
 
@@ -135,17 +135,19 @@ impl RowStore {
             return None;
         }
         let tail: Tail<T> = serde_json::from_slice(&tail).ok()?;
-        let ends_at = tail_at.checked_sub(tail.rows.checked_mul(16)?)?;
+        let ends_at = tail_at.checked_sub(tail.rows.checked_mul(24)?)?;
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(ProgressReader((&file).take(ends_at))).ok()?;
         let mut bytes = vec![0; (tail_at - ends_at) as usize];
         file.read_exact_at(&mut bytes, ends_at).ok()?;
-        let (ends, prompts) = bytes.split_at(bytes.len() / 2);
+        let (ends, prompts) = bytes.split_at(bytes.len() / 3);
         if blake3::hash(prompts).as_bytes() != &tail.prompts_hash.0 {
             return None;
         }
         let ends: Vec<u64> = numbers(ends).collect();
-        let prompts = numbers(prompts).map(PromptId).collect();
+        let (trimmed, written) = prompts.split_at(prompts.len() / 2);
+        let pairs = numbers(trimmed).map(PromptId).zip(numbers(written).map(PromptId));
+        let prompts = pairs.map(|(trimmed, written)| PromptIds { trimmed, written }).collect();
         let hash = checksum(hasher, &ends);
         let valid = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
         let tokens = TokenBytes::File { file, path: path.to_owned() };
@@ -173,6 +175,10 @@ impl RowStore {
     }
 
     pub(crate) fn prompt_of(&self, row: usize) -> PromptId {
+        self.prompts[row].trimmed
+    }
+
+    pub(crate) fn prompt_ids_of(&self, row: usize) -> PromptIds {
         self.prompts[row]
     }
 
@@ -266,9 +272,9 @@ pub(crate) struct RowWriter {
     is_reusable: bool,
     images: Option<RowImages>,
     ends: Vec<u64>,
-    prompts: Vec<PromptId>,
+    prompts: Vec<PromptIds>,
     /// Prompt of the next rows.
-    prompt: PromptId,
+    prompt: PromptIds,
     hasher: blake3::Hasher,
     taught: Taught,
 }
@@ -291,14 +297,14 @@ impl RowWriter {
             images: None,
             ends: Vec::new(),
             prompts: Vec::new(),
-            prompt: PromptId::default(),
+            prompt: PromptIds::default(),
             hasher: blake3::Hasher::new(),
             taught: Taught::default(),
         })
     }
 
     /// Sets the prompt of the rows that follow.
-    pub(crate) fn begin_line(&mut self, prompt: PromptId) {
+    pub(crate) fn begin_line(&mut self, prompt: PromptIds) {
         self.prompt = prompt;
     }
 
@@ -345,7 +351,9 @@ impl RowWriter {
     /// with images are never kept, because the file lacks them.
     pub(crate) fn finish(mut self, name: Option<&Path>, note: &impl Serialize) -> Result<RowStore> {
         let hash = checksum(self.hasher.clone(), &self.ends);
-        let prompts = Vec::from_iter(self.prompts.iter().flat_map(|it| it.0.to_le_bytes()));
+        let trimmed = self.prompts.iter().map(|it| it.trimmed);
+        let ids = trimmed.chain(self.prompts.iter().map(|it| it.written));
+        let prompts = Vec::from_iter(ids.flat_map(|it| it.0.to_le_bytes()));
         let prompts_hash = BlobHash(*blake3::hash(&prompts).as_bytes());
         let tail = Tail {
             rows: self.ends.len() as u64,
@@ -406,7 +414,7 @@ mod tests {
     fn written(path: &Path) -> RowStore {
         let mut writer = RowWriter::new(path.parent()).unwrap();
         for row in rows() {
-            writer.begin_line(PromptId::of_tokens(&row));
+            writer.begin_line(PromptId::of_tokens(&row).into());
             writer.push(&row.into(), "").unwrap();
         }
         writer.finish(Some(path), &"note").unwrap()

@@ -9,7 +9,7 @@ use rayon::prelude::*;
 
 use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
-use super::prompt_id::PromptId;
+use super::prompt_id::{PromptId, PromptIds};
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
@@ -19,17 +19,20 @@ use crate::{BasicError, Result};
 const LINES_AT_ONCE: usize = 32;
 
 /// Lines or their tokens, each with its place in a file.
-type Placed<T> = Vec<(String, Result<T>)>;
+pub(crate) type Placed<T> = Vec<(String, Result<T>)>;
+
+/// A parsed line, with the prompt of its trimmed cells if that may be another.
+pub(crate) type Waiting = (Line, Option<PromptId>);
 
 /// Tokens of one line of a file. The further samples of a single example are its earlier turns.
 pub(crate) type Tokenised = Line<EncodedSample>;
 
 /// Lines that are being tokenised.
-pub(crate) struct Pending(JoinHandle<Placed<(PromptId, Tokenised)>>);
+pub(crate) struct Pending(JoinHandle<Placed<(PromptIds, Tokenised)>>);
 
 impl Pending {
     /// Starts to tokenise lines. Text requires an `encoder`.
-    pub(crate) fn begin(lines: Placed<Line>, encoder: Option<Arc<Encoder>>) -> Result<Self> {
+    pub(crate) fn begin(lines: Placed<Waiting>, encoder: Option<Arc<Encoder>>) -> Result<Self> {
         let at_once = (lines.len() / rayon::current_num_threads()).clamp(1, LINES_AT_ONCE);
         let work = move || {
             let groups = lines.into_par_iter().chunks(at_once);
@@ -42,23 +45,24 @@ impl Pending {
     }
 
     /// Returns the prompts and tokens of the lines, in order.
-    pub(crate) fn wait(self) -> Placed<(PromptId, Tokenised)> {
+    pub(crate) fn wait(self) -> Placed<(PromptIds, Tokenised)> {
         self.0.join().unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
 /// What is kept of a line while its samples are tokenised.
 struct Parsed {
-    id: PromptId,
+    id: PromptIds,
     kind: Kind,
     chat: Option<Chat>,
 }
 
-fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<(PromptId, Tokenised)> {
+fn tokenised(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<(PromptIds, Tokenised)> {
     let mut samples = Vec::with_capacity(lines.len());
     let learns_all_turns = encoder.is_some_and(|it| it.reading.rules().settings().mends_rows);
-    let mut take = |line: Line| {
-        let id = PromptId::of(&line.samples[0]);
+    let mut take = |(line, trimmed): Waiting| {
+        let written = PromptId::of(&line.samples[0]);
+        let id = PromptIds { trimmed: trimmed.unwrap_or(written), written };
         let may_have_turns = learns_all_turns && line.kind.is_single();
         let chat = if may_have_turns { Chat::of(&line.samples[0]) } else { None };
         samples.extend(line.samples);

@@ -6,13 +6,13 @@ use fleetune_spec::Notice;
 
 use super::dataset::{Dataset, first_rows};
 use crate::Result;
-use crate::encoding::prompt_id::PromptId;
+use crate::encoding::prompt_id::{PromptId, PromptIds};
 use crate::reading::Reading;
 
 /// Identities of the prompts and images of some rows.
 #[derive(Debug, Default)]
 pub struct RowIds {
-    prompts: Vec<PromptId>,
+    prompts: Vec<PromptIds>,
     /// Each image after the index of its row, in the order of the rows.
     images: Vec<(usize, PromptId)>,
 }
@@ -23,21 +23,29 @@ impl RowIds {
     pub fn of(dataset: &Dataset) -> Self {
         let mut all = Self::default();
         for row in first_rows(dataset) {
-            all.push(dataset.store.prompt_of(row), dataset.store.image_ids_of(row));
+            all.push(dataset.store.prompt_ids_of(row), dataset.store.image_ids_of(row));
         }
         all
     }
 
     /// Adds a row.
-    pub fn push(&mut self, prompt: PromptId, images: impl IntoIterator<Item = PromptId>) {
+    pub fn push(
+        &mut self,
+        prompt: impl Into<PromptIds>,
+        images: impl IntoIterator<Item = PromptId>,
+    ) {
         let row = self.prompts.len();
-        self.prompts.push(prompt);
+        self.prompts.push(prompt.into());
         self.images.extend(images.into_iter().map(|image| (row, image)));
     }
 
     /// Iterates over all prompts and images. They can repeat.
     pub fn all(&self) -> impl Iterator<Item = PromptId> {
-        self.prompts.iter().copied().chain(self.images.iter().map(|it| it.1))
+        self.prompts
+            .iter()
+            .copied()
+            .flat_map(PromptIds::both)
+            .chain(self.images.iter().map(|it| it.1))
     }
 
     /// Returns their prompts and images that are among `trained`, which is not kept in memory.
@@ -48,7 +56,7 @@ impl RowIds {
 
     /// Returns whether each row has a prompt or an image for which `is_trained` holds.
     pub fn are_trained(&self, is_trained: impl Fn(PromptId) -> bool) -> Vec<bool> {
-        let mut rows = Vec::from_iter(self.prompts.iter().map(|it| is_trained(*it)));
+        let mut rows = Vec::from_iter(self.prompts.iter().map(|it| it.both().any(&is_trained)));
         for (row, image) in &self.images {
             rows[*row] |= is_trained(*image);
         }
@@ -94,8 +102,9 @@ impl Overlap {
     /// Counts the `rows` with a prompt or an image for which `is_trained` holds.
     pub fn by(rows: &RowIds, is_trained: impl Fn(PromptId) -> bool) -> Self {
         let RowIds { prompts, images } = rows;
-        let found = prompts.iter().filter(|it| is_trained(**it)).count();
-        let others = images.chunk_by(|a, b| a.0 == b.0).filter(|it| !is_trained(prompts[it[0].0]));
+        let has_prompt = |row: usize| prompts[row].both().any(&is_trained);
+        let found = (0..prompts.len()).filter(|row| has_prompt(*row)).count();
+        let others = images.chunk_by(|a, b| a.0 == b.0).filter(|it| !has_prompt(it[0].0));
         let by_image = others.filter(|own| own.iter().any(|it| is_trained(it.1))).count();
         Self { found, by_image, rows: prompts.len(), is_partial: false }
     }

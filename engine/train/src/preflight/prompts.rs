@@ -5,7 +5,7 @@ use std::path::Path;
 
 use fleetune_data::ModelFormat;
 use fleetune_data::encoding::prompt_id::PromptId;
-use fleetune_data::sets::overlap::trained_ids;
+use fleetune_data::sets::overlap::RowIds;
 use fleetune_model::spec_of;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Recipe, TrainOrder};
@@ -24,7 +24,7 @@ pub fn prompts_of_run(order: &TrainOrder) -> Result<HashSet<PromptId>> {
     let (recipe, format, data) = read_all(order)?;
     let mut all = HashSet::new();
     for rows in data.training_rows().into_iter().chain(data.held_out_rows()) {
-        all.extend(trained_ids(rows));
+        all.extend(RowIds::of(rows).all());
     }
     if let (Some(path), Some(format)) = (&order.data.tasks, &format) {
         all.extend(prompts_of_tasks(path, &recipe, format)?);

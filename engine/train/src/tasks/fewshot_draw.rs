@@ -35,7 +35,7 @@ pub fn draw_examples(
 ) -> Result<()> {
     let mut tested: HashSet<PromptId> = HashSet::new();
     TaskSet::preview(test, trained, options)?.for_each_up_to(usize::MAX, |item| {
-        tested.extend(item.prompt_id);
+        tested.extend(item.prompt_id.map(|it| it.trimmed));
         Ok(())
     })?;
 
@@ -51,7 +51,7 @@ pub fn draw_examples(
             Item::read(&reader, row, Scoring::default())
         };
         source.for_each(read, |item| {
-            let is_tested = item.prompt_id.is_some_and(|prompt| tested.contains(&prompt));
+            let is_tested = item.prompt_id.is_some_and(|prompt| tested.contains(&prompt.trimmed));
             if let Some(Solved { answer, .. }) = Solved::of(&item).filter(|_| !is_tested) {
                 let answer = Label::of(answer["content"].as_str().unwrap_or_default());
                 draw.offer(item.hash.clone(), answer, latest.take());

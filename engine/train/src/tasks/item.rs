@@ -7,7 +7,7 @@ use fleetune_data::encoding::asked::{Grades, TaskRow, with_tool_turns};
 use fleetune_data::encoding::choices::AnswerForm;
 use fleetune_data::encoding::expected::expected_column;
 use fleetune_data::encoding::fewshot::Fewshot;
-use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::encoding::prompt_id::{PromptId, PromptIds};
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::image::Image;
 use fleetune_rewards::named_cell;
@@ -101,7 +101,7 @@ pub(super) struct Item {
     /// Hash of the columns as the file has them, which pairs the answers of two models.
     pub(super) hash: String,
     /// Identity of the prompt, which shows whether it was trained on.
-    pub(super) prompt_id: Option<PromptId>,
+    pub(super) prompt_id: Option<PromptIds>,
     /// Present if other rows share its answer.
     pub(super) repeat: Option<Repeat>,
     pub(super) texts: Option<Texts>,
@@ -152,7 +152,7 @@ impl Item {
     pub(super) fn read(reader: &RowReader, row: &Row, scoring: Scoring) -> Result<Self, String> {
         let Scoring { has_rewards, has_scorers } = scoring;
         let task = reader.read_task(row)?;
-        let prompt_id = PromptId::of_task(&task);
+        let prompt_id = PromptIds::of_row(reader, row, &task);
         let (asked, grades) = match task {
             TaskRow::Text(cell, unread) => {
                 let texts = Some(Texts::Bare(as_text(&cell, "text")?));
@@ -299,7 +299,7 @@ impl Item {
     /// Returns the identities of its prompt and its images.
     pub(super) fn ids(&self) -> Vec<PromptId> {
         let images = self.images.iter().map(|it| PromptId::of_image(&it.0));
-        self.prompt_id.into_iter().chain(images).collect()
+        self.prompt_id.into_iter().flat_map(PromptIds::both).chain(images).collect()
     }
 
     /// Returns a bound of the tokens of its expected answer and of its own reference, for which no tokenizer is needed.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fleetune_data::chat::images::images_of;
 use fleetune_data::encoding::asked::TaskRow;
-use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::encoding::prompt_id::{PromptId, PromptIds};
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
@@ -55,8 +55,8 @@ struct Prompts {
 }
 
 impl Prompts {
-    fn add(&mut self, task: &TaskRow) {
-        let Some(prompt) = PromptId::of_task(task) else { return };
+    fn add(&mut self, task: &TaskRow, prompt: Option<PromptIds>) {
+        let Some(prompt) = prompt else { return };
         let question = match task {
             TaskRow::Asked(row, _) => row.question.as_ref(),
             TaskRow::Text(..) | TaskRow::Unasked => None,
@@ -77,7 +77,7 @@ impl Prompts {
         for file in files {
             let next = rows.for_each_row(file, |row| {
                 match reader.read_task(&row.columns) {
-                    Ok(task) => prompts.add(&task),
+                    Ok(task) => prompts.add(&task, PromptIds::of_row(reader, &row.columns, &task)),
                     Err(_) => prompts.is_partial = true,
                 }
                 count += 1;
