@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::labels::{Classes, Label, LabelSet, SetFilter};
 use serde_json::{Value, json};
 
-use super::table::{Column, is_code, is_list, nested, text_of};
+use super::table::{Column, is_code, is_list, is_truth, nested, text_of};
 use super::words;
 
 /// Most words of an average short answer.
@@ -84,13 +84,19 @@ impl<'a> Answer<'a> {
         (self.kind == Kind::Class).then(|| self.columns[0])
     }
 
-    /// Returns whether its labels are numbers or truth values, which need names.
+    /// Returns whether its labels are numbers or truth values.
     pub(super) fn has_codes(&self) -> bool {
         match &self.kind {
             Kind::Class => self.columns[0].has_codes(),
             Kind::Labels(labels) => labels.iter().all(|it| is_code(it)),
             _ => false,
         }
+    }
+
+    /// Returns whether its labels are codes that do not say what they mean.
+    pub(super) fn needs_names(&self) -> bool {
+        let is_named = self.class().is_some_and(|it| it.counts.keys().all(|label| is_truth(label)));
+        self.has_codes() && !is_named
     }
 
     pub(super) fn template(&self) -> String {

@@ -116,7 +116,11 @@ impl ColumnArgs {
         // The user's `dataset_columns` for the images would replace that for the texts.
         let may_stay =
             !has_flags && given.prompt_template.is_none() && given.dataset_columns.is_none();
-        task.describe(&mut choice, format, may_stay);
+        if given.prompt_template.is_none() && task.has_chat_prompt(&choice) {
+            task.describe_chat(&mut choice);
+        } else {
+            task.describe(&mut choice, format, may_stay);
+        }
         if !is_scored {
             choice.answer = None;
         }
@@ -161,7 +165,7 @@ fn open_answer(readings: Readings<'_, '_>, asked: &[&Column], doubt: String) -> 
             .hint("put each class into a folder, or see `fleetune docs images`")
             .into()
     } else {
-        unclear("answer", &readings.table.those(|_| true)).into()
+        unclear("answer", &readings.table.those(|it| !it.is_split())).into()
     }
 }
 

@@ -29,6 +29,25 @@ pub(super) fn evidence(column: &Column, label: &Column) -> Option<String> {
     }
 }
 
+/// Returns whether the rows suggest that a column gives the class away, even if they are too few for [`evidence`].
+pub(super) fn is_suspect(column: &Column, label: &Column) -> bool {
+    evidence(column, label).is_some() || marks_class(&labelled_cells(column, label))
+}
+
+/// Returns whether a value is in all rows of a class, which are several, and in no other row.
+fn marks_class(rows: &[(Label, &Value)]) -> bool {
+    let mut classes: BTreeMap<&Label, Vec<&Value>> = BTreeMap::new();
+    for (class, cell) in rows {
+        classes.entry(class).or_default().push(*cell);
+    }
+    classes.len() > 1
+        && classes.values().any(|cells| {
+            cells.len() > 1
+                && cells.iter().all(|it| *it == cells[0])
+                && rows.iter().filter(|(_, it)| *it == cells[0]).count() == cells.len()
+        })
+}
+
 fn labelled_cells<'a>(column: &'a Column, label: &Column) -> Vec<(Label, &'a Value)> {
     let pairs = label.sample.iter().zip(&column.sample);
     pairs.filter_map(|(class, it)| Some((Label::of_cell(class)?, it))).collect()

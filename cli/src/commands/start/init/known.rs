@@ -37,6 +37,7 @@ pub(super) fn contents(table: &Table) -> Vec<&Column> {
             && !it.has_sentences()
             && !lists.iter().any(|list| it.is_called(list));
         let is_fact = it.is_metadata()
+            || it.is_split()
             || is_constant
             // Training leaves out the rows that such a flag excludes.
             || it.is_called("train trainable weight") && it.has_codes() && it.counts.len() <= 2
@@ -51,7 +52,8 @@ pub(super) fn contents(table: &Table) -> Vec<&Column> {
 pub(super) fn possible_answers<'a>(table: &'a Table, asked: &[&Column]) -> Vec<&'a Column> {
     let (contents, options) = (contents(table), options::columns(table));
     let mut possible = table.those(|it| {
-        (it.is_among(&contents) || it.has_classes() && !it.is_called("split fold"))
+        (it.is_among(&contents) || it.has_classes() && !it.is_split())
+            && !turns::is_question(it)
             && !it.is_among(asked)
             && !it.is_among(&options)
             && !is_reserved(it)
@@ -67,14 +69,15 @@ pub(super) fn answer<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
     if let Some(column) = free.iter().find(|it| !turns::readings(it).is_empty()) {
         return Found::Open(format!("the column `{}` can have messages", column.name));
     }
-    let has_input = !asked.is_empty() || table.has_images();
+    let has_input =
+        !asked.is_empty() || table.has_images() || table.columns.iter().any(turns::is_question);
     match (&table.columns[..], &possible[..]) {
         ([only], _) if !has_input => return Found::Text(only),
         (_, &[only]) if !has_input && !is_named_as_answer(only) => return Found::Text(only),
         _ => {}
     }
     let Some((answer, reason)) = certain_answer(table, &free, has_input) else {
-        let all = if possible.is_empty() { table.those(|_| true) } else { possible };
+        let all = if possible.is_empty() { table.those(|it| !it.is_split()) } else { possible };
         return Found::Open(format!(
             "cannot tell which of the columns {} has the answer",
             names(&all)
@@ -139,7 +142,7 @@ pub(super) fn read<'a>(table: &Table, column: &'a Column) -> Answer<'a> {
 
 /// Returns the columns of 0 and 1, if they are enough to be one set of labels.
 pub(super) fn binary_labels(table: &Table) -> Vec<&Column> {
-    let binary = table.those(|it| it.is_binary(table) && !it.is_metadata());
+    let binary = table.those(|it| it.is_binary(table) && !it.is_metadata() && !it.is_split());
     if binary.len() >= BINARY_MIN { binary } else { Vec::new() }
 }
 

@@ -60,7 +60,7 @@ pub(super) fn describe(
     }
     let classes = class_names(draft, found)?;
     let mut notes = Vec::new();
-    if answer.has_codes() && !is_named {
+    if answer.needs_names() && !is_named {
         notes.push(Notice::note(
             "the labels are codes, and names are learned faster than codes; name the classes \
              with --set 'id2label={0: NAME, 1: NAME}'",
@@ -76,7 +76,9 @@ pub(super) fn describe(
     };
     // The user's templates may ask for another answer than the bare label.
     if !draft.is_given(&["prompt_template", "completion_template"]) {
-        let has_names = !answer.has_codes() || draft.written()?.id2label.is_some();
+        // A template spells a typed truth value otherwise than the rows do.
+        let is_spelled = !answer.needs_names() && !column.is_typed;
+        let has_names = !answer.has_codes() || is_spelled || draft.written()?.id2label.is_some();
         draft.put("system_prompt", instruction(draft, answer, model, has_names)?, "");
     }
     Ok(notes)

@@ -83,6 +83,10 @@ pub(super) struct Candidate {
     pub(super) flags: Vec<Flag>,
     /// Whether every reading has it, in a question that takes several.
     pub(super) is_sure: bool,
+    /// Whether it is free text, in a question that takes several.
+    pub(super) is_text: bool,
+    /// Whether only a menu offers it, because its command could give a wrong run.
+    pub(super) is_unlisted: bool,
     /// Readings of the question that follows it, if one does.
     pub(super) sequels: Vec<Vec<Flag>>,
 }
@@ -129,17 +133,27 @@ impl Question {
     pub(super) fn readings(&self) -> Vec<Vec<Flag>> {
         let mut readings = Vec::new();
         if self.takes_several {
-            let all = Vec::from_iter(0..self.candidates.len());
+            let mut all = Vec::from_iter(0..self.candidates.len());
+            all.retain(|at| !self.candidates[*at].is_unlisted);
             let (sure, open): (Vec<usize>, Vec<usize>) =
                 all.iter().partition(|at| self.candidates[**at].is_sure);
-            readings.extend([self.flags(&sure), self.flags(&all)]);
+            let mut texts = all.clone();
+            texts.retain(|at| self.candidates[*at].is_sure || self.candidates[*at].is_text);
+            readings.extend([self.flags(&sure), self.flags(&texts), self.flags(&all)]);
             if open.len() > 1 {
                 readings.extend(open.iter().map(|at| self.flags(&[&sure[..], &[*at]].concat())));
             }
-            readings.retain(|flags| !flags.is_empty());
+            let mut seen: Vec<Vec<Flag>> = Vec::new();
+            readings.retain(|flags: &Vec<Flag>| {
+                let is_new = !flags.is_empty() && !seen.contains(flags);
+                seen.push(flags.clone());
+                is_new
+            });
         } else {
             let each = (READINGS_MAX / self.candidates.len().max(1)).max(1);
-            for Candidate { flags, sequels, .. } in &self.candidates {
+            for Candidate { flags, sequels, .. } in
+                self.candidates.iter().filter(|it| !it.is_unlisted)
+            {
                 readings.extend(sequels.is_empty().then(|| flags.clone()));
                 readings.extend(sequels.iter().take(each).map(|it| [&flags[..], &it[..]].concat()));
             }
@@ -158,6 +172,9 @@ impl Question {
             let flags = typed(&[answered, &flags[..]].concat());
             format!("fleetune {before} {flags} {after}").trim_end().to_owned()
         }));
+        if commands.is_empty() {
+            return Failure::new("input", self.doubt.as_str()).hint(FLAGS);
+        }
         let lines = commands.iter().map(|it| format!("  {}", sanitize_line(it)));
         Failure::new("input", self.doubt.as_str())
             .detail(Vec::from_iter(lines).join("\n"), "commands", json!(commands))

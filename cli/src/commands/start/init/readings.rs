@@ -32,7 +32,15 @@ impl<'a> Readings<'a, '_> {
     /// Asks which column that is not `asked` has the answer.
     pub(super) fn of_answer(self, asked: &[&Column], doubt: String) -> Question {
         let table = self.table;
-        let possible = known::possible_answers(table, asked);
+        let mut possible = known::possible_answers(table, asked);
+        if known::contents(table).is_empty() && !table.has_images() {
+            // The names of all texts suggest metadata, as `source_language` does.
+            let others = table.those(|it| {
+                it.has_phrases() && !it.is_split() && !it.is_among(asked) && !it.is_among(&possible)
+            });
+            possible.extend(others);
+        }
+        possible.retain(|it| !turns::lacks_replies(it));
         let binary = Some(known::binary_labels(table)).filter(|all| !all.is_empty());
         let single = possible.iter().copied().map(|it| known::read(table, it));
         let answers = binary.map(Answer::of_binary).into_iter().chain(single);
@@ -66,7 +74,8 @@ impl<'a> Readings<'a, '_> {
             return Some(candidate);
         }
         let next = Task::new(self.table, answer, Vec::new(), None).open_prompt().ok()?;
-        Some(candidate.followed_by(next.as_ref()))
+        let is_unlisted = next.as_ref().is_some_and(|it| it.readings().is_empty());
+        Some(Candidate { is_unlisted, ..candidate.followed_by(next.as_ref()) })
     }
 
     /// Asks whether a list or an object is learned whole, if it can also hold alternatives or records.
@@ -86,7 +95,11 @@ impl<'a> Readings<'a, '_> {
             flags.push(Flag::Set(format!("completion_template={template}")));
             flags.extend((!self.given.has_scorers()).then(|| Flag::Score("rougeL".into())));
             let part = Candidate::new(&format!("{}{path}", column.name), sample, flags);
-            candidates.push(Candidate { sequels: whole.sequels.clone(), ..part });
+            candidates.push(Candidate {
+                sequels: whole.sequels.clone(),
+                is_unlisted: whole.is_unlisted,
+                ..part
+            });
         }
         candidates.insert(0, whole);
         let doubt = format!("cannot tell whether all of a cell of `{}` is the answer", column.name);

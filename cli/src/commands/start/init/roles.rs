@@ -9,7 +9,7 @@ use super::answer::{Answer, Kind};
 use super::choice::{Choice, Role, Usage, unclear};
 use super::question::{Candidate, Flag, Question, Undecided, WHICH_PROMPT, sample};
 use super::table::{Column, Table, contains, is_code, names, text_of};
-use super::{giveaway, image_cells, known, options, words};
+use super::{giveaway, image_cells, known, options, turns, words};
 use crate::Failure;
 
 /// A table whose answer is known.
@@ -83,7 +83,7 @@ impl<'a> Task<'a> {
         let has_input = !sure.is_empty() || !self.needs_column();
         match open[..] {
             [] if has_input => return Ok(None),
-            [] => return Err(unclear("prompt", &self.table.those(|_| true))),
+            [] => return Err(unclear("prompt", &self.table.those(|it| !it.is_split()))),
             [only] if !has_input && (!only.is_metadata() || only.is_called(words::ORIGINS)) => {
                 return Ok(None);
             }
@@ -96,10 +96,27 @@ impl<'a> Task<'a> {
         let seen = self.table.image_columns.iter();
         let seen = seen.map(|name| candidate(name, "images, which it always sees".into(), true));
         let texts = self.table.those(|it| it.is_among(&sure) || it.is_among(&open)).into_iter();
-        let texts = texts.map(|it| candidate(&it.name, sample(it.filled()), it.is_among(&sure)));
+        let is_text = |it: &Column| it.has_phrases() && !it.has_classes();
+        let has_text = sure.iter().chain(&open).any(|it| is_text(it));
+        let mut telling = open.clone();
+        telling.retain(|it| {
+            has_text && it.is_named(words::RATINGS) && !is_text(it)
+                || self.answer.class().is_some_and(|label| giveaway::is_suspect(it, label))
+        });
+        // Beside other columns, messages would be written as JSON.
+        let has_chat = sure.iter().any(|it| turns::is_prompt(it));
+        let texts = texts.map(|it| Candidate {
+            is_text: is_text(it),
+            is_unlisted: it.is_among(&telling) || has_chat && it.is_among(&open),
+            ..candidate(&it.name, sample(it.filled()), it.is_among(&sure))
+        });
+        let mut doubt = format!("cannot tell whether the model should read {}", names(&open));
+        if !telling.is_empty() {
+            doubt = format!("{doubt}; {} may give the answer away", names(&telling));
+        }
         Ok(Some(Question {
             text: WHICH_PROMPT,
-            doubt: format!("cannot tell whether the model should read {}", names(&open)),
+            doubt,
             candidates: seen.chain(texts).collect(),
             takes_several: true,
         }))
@@ -112,8 +129,9 @@ impl<'a> Task<'a> {
         let sure = self.table.those(|it| is_free(it) && is_sure(it));
         let mut open = self.table.those(|it| is_free(it) && self.role(it).is_none());
         if sure.is_empty() && open.is_empty() && self.needs_column() {
-            open =
-                self.table.those(|it| is_free(it) && it.cells > 0 && !image_cells::has_files(it));
+            open = self.table.those(|it| {
+                is_free(it) && it.cells > 0 && !it.is_split() && !image_cells::has_files(it)
+            });
             // In a table such as `id,source,target`, `source` is no metadata.
             if open.iter().any(|it| it.is_called(words::ORIGINS)) {
                 open.retain(|it| it.is_called(words::ORIGINS));
@@ -199,6 +217,31 @@ impl<'a> Task<'a> {
         Some((Role::LeftOut, reason))
     }
 
+    /// Returns the columns that a `choice` has in its prompt, without the reserved ones.
+    fn prompt_of(&self, choice: &Choice<'_>) -> Vec<&'a Column> {
+        if !self.asked.is_empty() {
+            return self.asked.clone();
+        }
+        self.table.those(|it| choice.role_of(&it.name).is_asked() && !self.is_reserved(it))
+    }
+
+    /// Returns whether the whole prompt is one column of messages.
+    pub(super) fn has_chat_prompt(&self, choice: &Choice<'_>) -> bool {
+        matches!(self.prompt_of(choice)[..], [only] if turns::is_prompt(only))
+    }
+
+    /// Adds the keys for a prompt of messages.
+    pub(super) fn describe_chat(self, choice: &mut Choice<'a>) {
+        let (prompt, column) = (self.prompt_of(choice)[0], self.answer.columns[0]);
+        let renamed = json!({"prompt": prompt.name, "completion": column.name});
+        choice.keys.push(("dataset_columns", renamed, "the messages, and the answer to learn"));
+        if !turns::has_messages(column) {
+            let template = json!(self.answer.template());
+            choice.keys.push(("completion_template", template, "the answer as text"));
+            choice.answer = Some(self.answer);
+        }
+    }
+
     /// Adds the keys that give the columns their roles. If the rows `may_stay` as they are, a
     /// question with at most one input needs no template.
     pub(super) fn describe(
@@ -208,10 +251,7 @@ impl<'a> Task<'a> {
         may_stay: bool,
     ) {
         let role_of = |it: &Column| choice.role_of(&it.name);
-        let mut asked = self.asked.clone();
-        if asked.is_empty() {
-            asked = self.table.those(|it| role_of(it).is_asked() && !self.is_reserved(it));
-        }
+        let mut asked = self.prompt_of(choice);
         asked.sort_by_key(|it| it.is_among(&self.options));
         let system = self.table.column("system").map(|it| (it, role_of(it)));
         let has_stray_system =

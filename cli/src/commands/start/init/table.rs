@@ -69,6 +69,8 @@ pub(super) struct Column {
     pub(super) is_typed: bool,
     /// Whether a cell begins or ends with white space, which `counts` leaves out.
     pub(super) is_padded: bool,
+    /// Whether it has selected the rows as a split.
+    has_selected: bool,
     pub(super) cells: u64,
     /// Number of rows that have it, even as an empty cell.
     pub(super) rows: u64,
@@ -151,6 +153,16 @@ impl Table {
             Row::from_iter(self.columns.iter().map(|it| (it.name.clone(), it.sample[at].clone())))
         });
         sampled.chain(self.columns.iter().filter_map(|it| it.example.as_deref().cloned()))
+    }
+
+    /// Finds the column that has selected these rows, which are a part of their data set. Most of its cells
+    /// name their split.
+    pub(super) fn mark_split(&mut self) {
+        for column in self.columns.iter_mut().filter(|it| !it.is_called(words::LABELS)) {
+            let counts = column.counts.iter();
+            let marks = counts.filter(|(cell, _)| words::position(words::SPLITS, cell).is_some());
+            column.has_selected = 2 * marks.map(|(_, rows)| *rows).sum::<u64>() > self.rows;
+        }
     }
 
     pub(super) fn has_images(&self) -> bool {
@@ -267,7 +279,7 @@ impl Column {
         self.counts.keys().all(|it| it.split(' ').count() <= CLASS_WORDS_MAX)
     }
 
-    /// Returns whether its values are numbers or truth values, which do not say what they mean.
+    /// Returns whether its values are numbers or truth values.
     pub(super) fn has_codes(&self) -> bool {
         !self.counts.is_empty() && self.counts.keys().all(|it| is_code(it))
     }
@@ -304,6 +316,11 @@ impl Column {
                 && !is_content
                 && (self.has_classes() || !self.has_sentences())
         }
+    }
+
+    /// Returns whether it assigns rows to splits. Only a flag makes it a prompt or an answer.
+    pub(super) fn is_split(&self) -> bool {
+        self.has_selected || self.is_called("split fold") && !self.has_sentences()
     }
 
     /// Returns whether it has one side of a translation.
@@ -386,9 +403,13 @@ pub(super) fn is_filled(cell: &Value) -> bool {
     }
 }
 
+pub(super) fn is_truth(label: &str) -> bool {
+    label.to_lowercase().parse::<bool>().is_ok()
+}
+
 /// Returns whether a label is a number or a truth value.
 pub(super) fn is_code(label: &str) -> bool {
-    label.parse::<f64>().is_ok() || label.to_lowercase().parse::<bool>().is_ok()
+    label.parse::<f64>().is_ok() || is_truth(label)
 }
 
 pub(super) fn is_nearly_all(some: usize, all: usize) -> bool {

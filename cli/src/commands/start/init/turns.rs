@@ -13,6 +13,35 @@ pub(super) fn has_messages(column: &Column) -> bool {
     column.mostly(|cell| nested(cell).is_some_and(begins_with_turn))
 }
 
+fn is_by(turn: &Value, speakers: &[&str]) -> bool {
+    ["role", "from"].iter().filter_map(|key| turn[*key].as_str()).any(|it| speakers.contains(&it))
+}
+
+/// Returns whether each cell is a list of messages for which something holds.
+fn all_chats(column: &Column, holds: impl Fn(&[Value]) -> bool) -> bool {
+    let is_such = |cell: Value| cell.as_array().is_some_and(|turns| holds(turns.as_slice()));
+    has_messages(column) && column.filled().all(|cell| nested(cell).is_some_and(is_such))
+}
+
+/// Returns whether the cells are messages without a turn to learn.
+pub(super) fn lacks_replies(column: &Column) -> bool {
+    all_chats(column, |turns| turns.iter().all(|it| is_by(it, &["system", "user", "human"])))
+}
+
+/// Returns whether training reads the cells as a `prompt` of messages, which ends with the user's turn.
+pub(super) fn is_prompt(column: &Column) -> bool {
+    let asks = |turn: &Value| {
+        is_by(turn, &["user", "human"])
+            && ["content", "value"].iter().any(|it| !turn[*it].is_null())
+    };
+    column.is_nested && all_chats(column, |turns| turns.last().is_some_and(asks))
+}
+
+/// Returns whether the cells are messages that can only be a prompt.
+pub(super) fn is_question(column: &Column) -> bool {
+    is_prompt(column) && lacks_replies(column)
+}
+
 /// Returns the ways to read a column as messages. Without standard keys, the longest text of the turns
 /// is the content, and a key with two values names the speakers. Either can be the assistant.
 pub(super) fn readings(column: &Column) -> Vec<Candidate> {

@@ -78,6 +78,22 @@ fn an_ambiguous_table_has_complete_flags_for_the_reading_that_its_authors_mean()
 }
 
 #[test]
+fn no_command_reads_a_split_or_a_column_that_tells_the_label() {
+    let columns = "left:sentence right:sentence label:class score:fraction ab:twin set:part";
+    let Err(Undecided::Open(few)) = decide(12, columns, &["answer=label"]) else { panic!() };
+    let [left, right] = ["left", "right"].map(|name| Flag::Prompt(name.into()));
+    assert_eq!(few.readings(), [vec![left.clone(), right.clone()], vec![left], vec![right]]);
+    assert!(few.candidates.iter().all(|it| it.name != "set"));
+}
+
+#[test]
+fn texts_with_names_of_metadata_get_their_commands() {
+    let found = outcomes("source_language:sentence split:part target_language:sentence", &[]);
+    assert!(found.iter().any(|it| it.roles == "source_language -> target_language"));
+    assert!(found.iter().all(|it| !it.roles.contains("split")));
+}
+
+#[test]
 fn a_question_names_what_it_is_about() {
     for (columns, doubt) in [
         ("en:sentence de:sentence", "which of the columns `en`, `de` has the answer"),

@@ -66,6 +66,9 @@ fn cell(kind: &str, n: usize) -> Value {
         "calls" => json!([
             {"by": "caller", "says": format!("Why {n}?")}, {"by": "clerk", "says": "Because."}]),
         "lines" => json!([format!("This is line {n} of the file."), "1".to_owned()][n % 2]),
+        "asking" => json!([{"role": "user", "content": format!("Why {n}?")}]),
+        "part" => json!(if n % 9 == 8 { "TRIAL" } else { "TRAIN" }),
+        "verdict" => json!(["True", "False"][n % 2]),
         "opening" => json!([{"role": "human", "text": format!("Why {n}?")}]),
         "reason" => json!([format!("late by {n} hours"), String::new()][n % 2]),
         "empty" => json!(""),
@@ -97,6 +100,7 @@ pub(super) fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outc
         let columns = columns.split(' ').filter_map(|it| it.split_once(':'));
         table.add(Row::from_iter(columns.map(|(name, kind)| (name.to_owned(), cell(kind, n)))));
     }
+    table.mark_split();
     let mut args = ColumnArgs::default();
     let mut pairs = Vec::new();
     for flag in flags {
@@ -357,6 +361,25 @@ fn flags_and_keys_go_before_names() {
     for flag in ["scorers=null", "scorers=[json]", "predict_with_generate=false"] {
         assert_ne!(of("text:document summary:sentence", &[flag]).keys["scorers"][0], "rougeL");
     }
+}
+
+#[test]
+fn messages_without_a_reply_are_the_prompt() {
+    for flags in [&[][..], &["answer=target"]] {
+        let found = of("input:asking target:word", flags);
+        assert_eq!(
+            found.keys["dataset_columns"],
+            json!({"prompt": "input", "completion": "target"})
+        );
+        assert!(found.keys["prompt_template"].is_null() && found.read.ends_with("=> w0"));
+    }
+    assert_eq!(of("talk:asking gold:word", &[]).roles, "talk -> gold");
+}
+
+#[test]
+fn truth_values_are_names() {
+    let found = of("question:sentence passage:document answer:verdict", &[]);
+    assert_eq!(found.keys["system_prompt"], "Answer with one of: False, True.");
 }
 
 #[test]
