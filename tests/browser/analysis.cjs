@@ -19,7 +19,7 @@ function submit({ fleetune, recipe, folder, isPlain }) {
   const keys = { dataset_name: write("intents.jsonl", rows.slice(0, 80)), test_split_size: undefined, eval_dataset: data, predict_with_generate: true, eval_max_new_tokens: 8, metric_for_best_model: "exact_match", use_peft: false, max_steps: 120, eval_steps: 20 };
   const train = (...args) => fleetune(["submit", recipe("intents", keys), ...args]).id;
   // Each reply is the first word of its reference, so longer references score lower.
-  const sentences = write("sentences.jsonl", rows.slice(0, 6).map((row, i) => ({ ...row, completion: `${row.completion} <img src=x>${" now".repeat(i)}` })));
+  const sentences = write("sentences.jsonl", rows.slice(0, 6).map((row, i) => ({ ...row, completion: `${rows[i % 5].completion} <img src=x>${" now".repeat(i % 5)}` })));
   return {
     training: keys.dataset_name, data, sentences, good: train("--tag", "paper", "--tag", "v2", "--note", "Ten intents, full fine-tuning."), weak: train("--tag", "v2", "--set", "learning_rate=1e-4", "--set", "lr_scheduler_type=constant_with_warmup"), twin: train(),
     scored: fleetune(["sweep", recipe("intent-rate", { ...keys, max_steps: 40, eval_steps: 10, sweep: { strategy: "grid", parameters: { learning_rate: [1e-4, 3e-3], save_steps: [500, 600] } } })]).sweep,
