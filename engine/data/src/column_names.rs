@@ -85,6 +85,11 @@ pub(crate) const QUESTIONS: [&str; 6] =
     ["instruction", "question", "prompt", "query", "problem", "input"];
 pub(crate) const ANSWERS: [&str; 6] =
     ["output", "answer", "response", "completion", "solution", "target"];
+/// Words in the names of columns of classes.
+const CLASSES: [&str; 8] =
+    ["label", "labels", "class", "category", "target", "sentiment", "emotion", "intent"];
+/// Last words of the names of ids and indices.
+const IDS: [&str; 6] = ["id", "idx", "index", "uid", "uuid", "guid"];
 /// Column whose items can each have a user's turn and its answer.
 pub(crate) const EXCHANGES: &str = "texts";
 /// Names that OpenAI gives `chosen` and `rejected`.
@@ -139,6 +144,20 @@ impl ExamplePart {
 /// Returns whether a name is that of a known column, in any letter case.
 pub(crate) fn is_known_column(name: &str) -> bool {
     COLUMNS.iter().any(|(known, _)| is_spelling_of(name, known))
+}
+
+/// Returns whether a name is a usual one of a column of classes, such as `label` or `class_id`.
+pub(crate) fn is_named_for_classes(name: &str) -> bool {
+    let key = column_key(name);
+    key.split('_').any(|word| CLASSES.contains(&word))
+}
+
+/// Returns whether a name is that of the ids or the indices of rows, such as `pair_ID`.
+pub(crate) fn is_id_column(name: &str) -> bool {
+    let key = column_key(name);
+    let is_id = key.rsplit('_').next().is_some_and(|word| IDS.contains(&word));
+    let is_of_pandas = key == "unnamed:_0" || key.starts_with("__index_level_");
+    (is_id && !is_named_for_classes(name)) || is_of_pandas
 }
 
 /// Returns the name that a row has for a column: `name` itself, or else another spelling of it.

@@ -95,6 +95,10 @@ impl Unread {
         }
     }
 
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
     /// Returns whether `other` has all its names.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
         self.0.keys().all(|name| other.0.contains_key(name))

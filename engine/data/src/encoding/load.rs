@@ -21,6 +21,7 @@ use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
 use super::unmasked::UnmaskedRows;
 use crate::class_codes::{Recoding, common_layout, layout_of, trained_layout};
+use crate::column_names::is_id_column;
 use crate::format::checks::flags::RowFlags;
 use crate::format::checks::{RowChecks, Scope};
 use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
@@ -182,9 +183,11 @@ fn tokenise(
                     if removes_flags {
                         columns.retain(|name, cell| !flags.has(name, cell));
                     }
+                    checks[set].see_cells(&columns);
                     let mut unread = |name: &str| {
-                        let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
-                        collector.unread.add(format!("column `{name}`"), &place);
+                        if !is_id_column(name) {
+                            collector.unread.add(column_title(name), &place);
+                        }
                     };
                     let purpose = reading.purpose(settings);
                     let trimmed = rules.settings().mends_rows.then(|| with_trimmed_cells(&columns));
@@ -271,6 +274,9 @@ fn tokenise(
             _ => break,
         }
     }
+    for name in checks.iter().flat_map(RowChecks::split_columns) {
+        collector.unread.remove(&column_title(name));
+    }
     let expected = std::mem::take(&mut collector.expected);
     let RowCollector {
         writer, stats, lost, unread, remarks, unmasked, verdicts, mut left_out, ..
@@ -356,6 +362,12 @@ fn tokenise(
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 
+/// Returns the words for a column in a note.
+fn column_title(name: &str) -> String {
+    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
+    format!("column `{name}`")
+}
+
 /// Returns what the checks of the rows of one set must know of a run.
 fn scope_of(source: RowSource<'_>, set: usize) -> Scope {
     Scope {
@@ -365,6 +377,9 @@ fn scope_of(source: RowSource<'_>, set: usize) -> Scope {
         chooses_columns: layout_of(source.settings)
             .prompt_template
             .is_some_and(|it| it.contains('{')),
+        infers_text: source.settings.format == DataFormat::Auto
+            && source.settings.text_field == "text"
+            && !source.settings.names.columns.contains_key("text"),
         takes_several_splits: takes_several_splits(source.settings, set),
     }
 }

@@ -70,6 +70,26 @@ pub(super) fn parse_messages(
     Ok(())
 }
 
+/// Returns whether a cell is a list of messages, or the text of one.
+pub(super) fn are_messages(cell: &Value) -> bool {
+    match cell {
+        Value::String(text) => matches!(messages(text, None), Some(Ok(Value::Array(_)))),
+        other => other.get(0).is_some_and(|first| chats::turn(first).is_ok()),
+    }
+}
+
+/// Parses a prompt that is the text of a list of messages, although its completion is plain text.
+pub(super) fn parse_prompt_of_text(
+    row: &mut Map<String, Value>,
+    format: DataFormat,
+    settings: &DataSettings,
+) -> Result<(), String> {
+    if format == DataFormat::PromptCompletion && row.get("prompt").is_some_and(are_messages) {
+        parse_prompt(row, format, settings)?;
+    }
+    Ok(())
+}
+
 /// Writes an answer that is an object or a list as JSON text, where the format needs text. Messages
 /// stay, and are an error there. Returns whether it wrote a list.
 pub(super) fn write_json_answer(row: &mut Map<String, Value>, format: DataFormat) -> bool {

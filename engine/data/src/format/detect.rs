@@ -5,10 +5,11 @@ use fleetune_spec::recipe::DataFormat::{
 };
 use serde_json::{Map, Value};
 
+use super::checks::passages::{has_options, is_passage};
 use super::columns::{Columns, names};
-use super::{exchanges, openai_pairs};
-use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of, written_name};
-use crate::values::truth_of;
+use super::{cells, exchanges, openai_pairs};
+use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of};
+use crate::values::{is_blank, truth_of};
 
 /// Formats of examples. Of several whose columns a row has, the first counts.
 pub(super) const OF_EXAMPLES: [DataFormat; 7] =
@@ -91,14 +92,38 @@ pub fn question_and_answer(row: &Map<String, Value>) -> Option<(&String, &String
     any_of(QUESTIONS).zip(any_of(ANSWERS))
 }
 
+/// Returns the keys that read a question with all that belongs to it, and its answer.
+fn keys_for(row: &Map<String, Value>, question: &str, answer: &str) -> String {
+    let is_chat = cells::are_messages(&row[question]);
+    let (asked, learned) =
+        if is_chat { ("prompt", "completion") } else { ("instruction", "output") };
+    let names = || row.keys().map(String::as_str);
+    let passages = Vec::from_iter(names().filter(|it| is_passage(it, question)));
+    let options = Vec::from_iter(names().filter(|it| has_options(it, &row[*it], question)));
+    let has_input = question != "input" && row.get("input").is_some_and(|it| !is_blank(it));
+    let is_text = |name: &str| row[name].is_string() || row[name].is_null();
+    let (mut input, mut templates) = (String::new(), String::new());
+    let added: Vec<&str> = passages.iter().chain(&options).copied().collect();
+    match added[..] {
+        _ if is_chat || added.is_empty() => {}
+        [only] if is_text(only) && !row.contains_key("input") => input = format!(", input: {only}"),
+        _ => {
+            let parts = passages.iter().copied().chain([asked]).chain(has_input.then_some("input"));
+            let parts = parts.chain(options.iter().copied()).map(|it| format!("{{{{ {it} }}}}"));
+            templates =
+                format!(" and `prompt_template: \"{}\"`", Vec::from_iter(parts).join("\\n"));
+        }
+    }
+    if row[answer].is_number() || row[answer].is_boolean() {
+        templates = format!("{templates} and `completion_template: \"{{{{ {learned} }}}}\"`");
+    }
+    format!("`dataset_columns: {{{asked}: {question}{input}, {learned}: {answer}}}`{templates}")
+}
+
 /// Says which columns were expected, and which recipe key makes the row's own columns fit.
 pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
     let advice = match (question_and_answer(row), row.keys().next()) {
-        (Some((question, answer)), _) => {
-            let context = written_name(row, "context").filter(|_| !row.contains_key("input"));
-            let input = context.map(|name| format!(", input: {name}")).unwrap_or_default();
-            format!("set `dataset_columns: {{instruction: {question}{input}, output: {answer}}}`")
-        }
+        (Some((question, answer)), _) => format!("set {}", keys_for(row, question, answer)),
         (_, Some(only)) if row.len() == 1 && row[only].is_string() => {
             format!("set `dataset_text_field: {only}` to learn it as plain text")
         }

@@ -495,6 +495,9 @@ impl Parser {
         if is_checked {
             cells::parse_messages(&mut row, self.format, &self.settings)?;
         }
+        if self.rules.settings().mends_rows {
+            cells::parse_prompt_of_text(&mut row, self.format, &self.settings)?;
+        }
         self.has_list_answers |= cells::write_json_answer(&mut row, self.format);
         self.read_messages(&mut row)?;
         self.name_question(&mut row);

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::Sample;
-use super::chats::{conversation, history, messages, with_system, without_prompt};
+use super::chats::{conversation, dialogue, history, messages, with_system, without_prompt};
 use super::columns::{Columns, required, text};
 use super::preferences::question;
 use crate::chat::conversation::{Conversation, Message, Role};
@@ -36,7 +36,8 @@ pub(super) fn instructed(
     Conversation::new(messages)
 }
 
-/// Parses `prompt` and `completion`, which are both texts or both lists of messages.
+/// Parses `prompt` and `completion`, which are texts or lists of messages. A text after messages is
+/// the answer of the assistant.
 pub(super) fn prompt_completion(columns: &Columns<'_>) -> Result<Sample, String> {
     let (prompt, completion) = (required(columns, "prompt")?, required(columns, "completion")?);
     match (prompt, completion) {
@@ -44,6 +45,12 @@ pub(super) fn prompt_completion(columns: &Columns<'_>) -> Result<Sample, String>
             let mut all = with_system(columns, messages(columns, "prompt")?)?;
             let completion_from = Some(all.len());
             all.extend(without_prompt(&all, messages(columns, "completion")?));
+            Ok(Sample::Chat { conversation: conversation(all, columns)?, completion_from })
+        }
+        (Value::Array(_), Value::String(answer)) => {
+            let mut all = dialogue(columns, "prompt")?;
+            let completion_from = Some(all.len());
+            all.push(Message::new(Role::Assistant, answer.as_str()));
             Ok(Sample::Chat { conversation: conversation(all, columns)?, completion_from })
         }
         (Value::Array(_), other) | (other, Value::Array(_)) => Err(format!(

@@ -17,10 +17,12 @@ pub(super) struct SplitColumn {
     name: String,
     /// Each file with its number of rows in each split.
     files: Vec<(String, [u64; 3])>,
+    /// Number of all rows, with those of no split.
+    rows: u64,
 }
 
 impl SplitColumn {
-    /// Looks for one in the files `names`. It reads only the first row unless a cell of that names a split, and
+    /// Looks for one in the files `names`. It reads only the first row unless that can have one, and
     /// ends after `enough` rows if none of them is held out.
     pub(super) fn find<F: DataFolder>(
         reader: &RowFiles,
@@ -52,12 +54,12 @@ impl SplitColumn {
             before = sizes;
             (file.clone(), own)
         });
-        Ok(Some(Self { name: name.to_owned(), files: files.collect() }))
+        Ok(Some(Self { name: name.to_owned(), files: files.collect(), rows: columns.rows() }))
     }
 
-    /// Returns the split of a row. One without a mark is for training.
-    pub(super) fn split_of(&self, row: &Map<String, Value>) -> usize {
-        split_in(row, &self.name).unwrap_or(0)
+    /// Returns the split of a row, if its cell names one.
+    pub(super) fn split_of(&self, row: &Map<String, Value>) -> Option<usize> {
+        split_in(row, &self.name)
     }
 
     /// Returns the files with rows of a split.
@@ -69,7 +71,7 @@ impl SplitColumn {
     /// Says how many rows of the data set `title` belong to a split.
     pub(super) fn note(&self, title: &str, split: usize) -> Notice {
         let own: u64 = self.files.iter().map(|(_, sizes)| sizes[split]).sum();
-        let all: u64 = self.files.iter().flat_map(|(_, sizes)| sizes).sum();
+        let all = self.rows;
         Notice::note(format!(
             "{title}: by the column `{}`, {own} of {all} rows are the split {}; `{title}#all` has all rows",
             self.name, KEYWORDS[split][0]

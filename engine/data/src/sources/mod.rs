@@ -213,7 +213,12 @@ fn select_tables<F: DataFolder>(
         let mut fetch = |reader: &mut RowFiles, name: &str| -> Result<PathBuf, F::Error> {
             let path = images::fetch(reader, folder, name, &pictures)?;
             let Some((column, split)) = marked else { return Ok(path) };
-            Ok(slice::filtered(reader, path, &|row| column.split_of(row) == split, request.slices)?)
+            Ok(slice::filtered(
+                reader,
+                path,
+                &|row| column.split_of(row) == Some(split),
+                request.slices,
+            )?)
         };
         for (name, path) in slice::cut(reader, &mut fetch, &names, part, request)? {
             selection.chosen.push(name);

@@ -128,6 +128,71 @@ fn a_passage_is_read_if_most_prompts_are_made_of_it() {
 }
 
 #[test]
+fn a_question_needs_its_options() {
+    let bench = Bench::new();
+    let named = "dataset_columns: {instruction: question, output: answer}";
+    for (question, options, part) in [
+        ("Where?", json!("A. bank B. mall"), "add `input: options`"),
+        ("Where is the bank?", json!(["bank", "sea"]), "{{ options }}"),
+        ("How many?", json!([1, 2]), "{{ options }}"),
+        ("Bank or mall?", json!(["bank", "mall"]), ""),
+    ] {
+        let row = json!({"question": question, "options": options, "answer": "A"}).to_string();
+        assert_refusal(bench.load(&row, named), part);
+        assert_warning(&bench.load_by(RowRules::Fourth, &row, named), "");
+    }
+}
+
+#[test]
+fn the_first_remedy_for_unknown_columns_is_complete() {
+    let bench = Bench::new();
+    for row in [
+        json!({"question": "Why?", "passage": "At sea.", "answer": "So."}),
+        json!({"question": "Why?", "passage": "At sea.", "answer": true}),
+        json!({"question": "Why?", "options": "At sea.", "answer": "So."}),
+        json!({"question": "Why?", "story": "Far.", "choices": ["At sea.", "No."], "answer": 0}),
+        json!({"input": [user("Why? At sea.")], "target": "So."}),
+        json!({"input": json!([user("Why? At sea.")]).to_string(), "target": "So."}),
+    ] {
+        let error = bench.load(row.to_string(), "").unwrap_err().to_string();
+        let (_, remedy) = error.split_once("in the recipe, set ").unwrap();
+        let keys = Vec::from_iter(remedy.split('`').skip(1).step_by(2)).join("\n");
+        let shown = bench.shown(&bench.load(row.to_string(), &keys).unwrap()).concat();
+        assert!(shown.contains("Why?") && shown.contains("At sea."), "{keys}: {shown}");
+        assert!(!shown.contains("role"), "{keys}: {shown}");
+    }
+}
+
+#[test]
+fn classes_beside_a_text_are_not_dropped_unasked() {
+    let bench = Bench::new();
+    let rows = |name: &str, values: [&str; 2]| {
+        let row = |i: usize| json!({"id": i, name: values[i % 2], "text": "At sea."}).to_string();
+        Vec::from_iter((0..4).map(row)).join("\n")
+    };
+    for (name, values, part) in [
+        ("spam", ["0", "1"], "`spam` holds classes"),
+        ("spam", ["yes", "No"], "`spam` holds classes"),
+        ("label", ["ham", "spam"], "`label` holds classes"),
+        ("language", ["en", "no"], ""),
+        ("source", ["web", "books"], ""),
+    ] {
+        assert_refusal(bench.load(rows(name, values), ""), part);
+    }
+    let text = rows("spam", ["0", "1"]);
+    for keys in ["dataset_format: text", "completion_template: '{{ spam }}'"] {
+        assert_eq!(bench.load(&text, keys).unwrap().len(), 4, "{keys}");
+    }
+    assert_warning(&bench.load_by(RowRules::Fourth, &text, ""), "");
+}
+
+#[test]
+fn ids_and_splits_are_not_listed_as_unread() {
+    let row = json!({"pair_ID": 1, "text": "At sea.", "SemEval_set": "TRAIN"});
+    assert_eq!(Bench::new().load(row.to_string(), "").unwrap().notes, [""; 0]);
+}
+
+#[test]
 fn a_leak_is_reported_from_the_cache_too() {
     let bench = Bench::new();
     let row =

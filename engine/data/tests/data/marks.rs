@@ -51,12 +51,12 @@ fn a_column_gives_the_splits_of_a_table() {
     let bench = Bench::new();
     let path = bench.file("all.csv", MARKED);
     for (wanted, keys, expected) in [
-        (split("train"), "", "ade"),
+        (split("train"), "", "ae"),
         (split("test"), "", "b"),
         (split("dev"), "", "c"),
         (held_out(), "", "c"),
         (split("train[:1]"), "", "a"),
-        (split("train[:2]+test"), "", "adb"),
+        (split("train[:2]+test"), "", "aeb"),
         (split("all"), "", "abcde"),
         (split("train"), "task: generate", "abcde"),
         (split("test"), "task: generate\ndataset_split: test", "b"),
@@ -65,7 +65,7 @@ fn a_column_gives_the_splits_of_a_table() {
         assert_eq!(selected(&path, &wanted, keys).0, expected, "{wanted:?} {keys}");
     }
     let notes = selected(&path, &split("train"), "").1;
-    assert!(notes[0].contains("`split`, 3 of 5 rows are the split train"), "{notes:?}");
+    assert!(notes[0].contains("`split`, 2 of 5 rows are the split train"), "{notes:?}");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_run_refuses_marked_test_rows_that_no_selection_has_removed() {
     let bench = Bench::new();
     let files = [bench.file("all.csv", MARKED)];
     let error = bench.load_files(&files, "").unwrap_err().to_string();
-    assert!(error.contains("`split` marks 2 of the 5 training rows"), "{error}");
+    assert!(error.contains("`split` marks 3 of the 5 training rows"), "{error}");
     for keys in ["dataset_split: all", "dataset_split: train+test"] {
         assert_eq!(bench.load_files(&files, keys).unwrap().len(), 5);
     }
@@ -135,7 +135,7 @@ fn all_rows_of_one_set_take_no_held_out_row_of_another() {
     assert_eq!(load(["a#all", "b"], [&marked, &flagged]), Ok(6));
     for other in ["b#all", "b#train+test"] {
         let error = load(["a", other], [&marked, &flagged]).unwrap_err();
-        assert!(error.contains("`split` marks 2 of the 5 training rows"), "{error}");
+        assert!(error.contains("`split` marks 3 of the 5 training rows"), "{error}");
     }
 }
 

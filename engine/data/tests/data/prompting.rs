@@ -113,7 +113,7 @@ fn only_columns_that_no_template_names_are_unread() {
     let row = json!({"text": "x", "more": "m", "label": 1, "id": 7, "input": "i"}).to_string();
     let keys = "prompt_template: '{{ text or more }}'\nid2label: [bad, good]";
     let notes = Bench::new().load(row, keys).unwrap().notes;
-    assert!(notes[0].starts_with("not in any prompt: column `id`, column `input` ("), "{notes:?}");
+    assert!(notes[0].starts_with("not in any prompt: column `input` ("), "{notes:?}");
 }
 
 #[test]

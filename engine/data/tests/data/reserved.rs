@@ -54,13 +54,13 @@ fn other_reserved_names_beside_a_template_are_unused() {
 fn held_out_files_repeat_no_unused_column_and_are_not_split() {
     let bench = Bench::new();
     let read = |held_out: &str| {
-        let mut files: DataFiles = bench.file("rows.jsonl", r#"{"text": "a", "id": 1}"#).into();
+        let mut files: DataFiles = bench.file("rows.jsonl", r#"{"text": "a", "url": 1}"#).into();
         files.held_out = vec![bench.file("held.jsonl", held_out)];
         let settings = settings("eval_dataset: held.jsonl\nmax_length: 8");
         Datasets::load(&files, &settings, Some(&bench.tokenizer), &spec(), 0)
     };
     let notes = |held_out: &str| read(held_out).unwrap().held_out.unwrap().notes.join("\n");
-    assert_eq!(notes(r#"{"text": "b", "id": 2}"#), "");
+    assert_eq!(notes(r#"{"text": "b", "url": 2}"#), "");
     assert!(notes(r#"{"text": "b", "more": 2}"#).contains("column `more`"));
     let error = read(&json!({"text": "sea ".repeat(20)}).to_string()).unwrap_err().to_string();
     assert!(error.ends_with("`over_length: truncate` or `drop`"), "{error}");

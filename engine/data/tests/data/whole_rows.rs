@@ -81,9 +81,7 @@ fn unused_content_is_reported_once() {
     let dataset = bench.load(format!("{row}\n{row}"), "").unwrap();
     let [note] = dataset.notes.as_slice() else { panic!("{:?}", dataset.notes) };
     assert!(
-        note.starts_with(
-            "not in any prompt: `messages[].mood`, column `id`, column `source` (first"
-        ),
+        note.starts_with("not in any prompt: `messages[].mood`, column `source` (first"),
         "{note}"
     );
     let other = json!({"messages": [turn("system", "A"), turn("user", "Hi"), turn("assistant", "Yes")], "system": "B"});

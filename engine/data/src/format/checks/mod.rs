@@ -3,6 +3,7 @@
 //! Each [`Finding`] has a [`Treatment`]. The notices about rows are stored with their tokens, so all commands
 //! give the same ones.
 
+mod classes;
 pub(crate) mod flags;
 mod images;
 mod leak;
@@ -32,7 +33,7 @@ pub(crate) enum Finding {
     AnswerAsSystem(String),
     /// This column becomes the system message in place of `system_prompt`.
     OtherSystem(String),
-    /// The question is about the text of a column that the layout does not read. That is no fault if the
+    /// The question is about the text or the options in a column that the layout does not read. That is no fault if the
     /// text `is_quoted` in the prompt.
     UnreadPassage { column: String, can_be_input: bool, is_quoted: bool },
     /// This column is meant for images, but the layout leaves it out.
@@ -81,6 +82,8 @@ pub(crate) struct Scope {
     pub(crate) generates: bool,
     /// Whether a `prompt_template` says which columns the model gets.
     pub(crate) chooses_columns: bool,
+    /// Whether the recipe leaves it to the rows to show that they are plain text.
+    pub(crate) infers_text: bool,
     /// Whether rows of several splits are asked for.
     pub(crate) takes_several_splits: bool,
 }
@@ -246,6 +249,7 @@ pub(crate) struct RowChecks {
     tallies: Vec<Tally>,
     leaks: LeakCheck,
     splits: splits::SplitColumns,
+    classes: classes::ClassColumn,
 }
 
 impl RowChecks {
@@ -257,6 +261,18 @@ impl RowChecks {
     pub(crate) fn begin_row(&mut self, row: &Map<String, Value>) {
         self.splits.add(row);
         self.named_image = if self.scope.sees { images::named_image(row) } else { None };
+    }
+
+    /// Takes that row again without its flags, unless it is excluded.
+    pub(crate) fn see_cells(&mut self, row: &Map<String, Value>) {
+        if self.scope.mends_rows && self.scope.infers_text {
+            self.classes.add(row);
+        }
+    }
+
+    /// Returns the columns that say to which split the rows belong.
+    pub(crate) fn split_columns(&self) -> Vec<&str> {
+        self.splits.names()
     }
 
     /// Counts the `flag` that excludes this row, and returns whether the row is left out.
@@ -275,6 +291,9 @@ impl RowChecks {
     pub(crate) fn end_row(&mut self, line: &Line, mut findings: Vec<Finding>, place: &str) -> bool {
         let Some(sample) = line.samples.first() else { return true };
         self.rows += 1;
+        if !matches!(sample, Sample::Plain(_)) {
+            self.classes.rule_out();
+        }
         // Both samples of a pair can have the same.
         findings.dedup();
         if self.scope.sees && !findings.iter().any(|it| matches!(it, Finding::UnshownColumn(_))) {
@@ -321,7 +340,7 @@ impl RowChecks {
             Treatment::Exclusion => it.rows == all,
         });
         let of_splits = self.held_out_fault().filter(|_| self.scope.mends_rows);
-        of_splits.or_else(|| refused.map(|it| it.text(all, "")))
+        of_splits.or_else(|| refused.map(|it| it.text(all, ""))).or_else(|| self.classes.fault())
     }
 
     /// Describes the held-out rows among the training rows, unless they are asked for.

@@ -1,4 +1,4 @@
-//! Check that a question gets the text that it is about.
+//! Check that a question gets the text that it is about, and its options.
 
 use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
@@ -13,6 +13,8 @@ use crate::values::is_blank;
 const PASSAGES: [&str; 2] = ["context", "passage"];
 /// Further names beside a question. Beside an instruction, they can be the source of its answer.
 const OF_QUESTIONS: [&str; 4] = ["paragraph", "article", "document", "story"];
+/// Names of the answers among which a question lets choose.
+const OPTIONS: [&str; 2] = ["options", "choices"];
 /// Letters and digits at one end of a passage that show a prompt to be made of it.
 const QUOTED_LETTERS: usize = 48;
 
@@ -20,9 +22,23 @@ const QUOTED_LETTERS: usize = 48;
 /// it out, unless a `prompt_template` does.
 #[must_use]
 pub fn is_passage(column: &str, question: &str) -> bool {
-    let is_any = |name: &str, known: &[&str]| known.iter().any(|it| is_spelling_of(name, it));
-    is_any(column, &PASSAGES)
-        || (is_any(column, &OF_QUESTIONS) && !is_any(question, &["instruction", "prompt"]))
+    is_any(column, &PASSAGES) || (is_any(column, &OF_QUESTIONS) && !is_instruction(question))
+}
+
+/// Returns whether `column` has the options of the prompt in the column `question`. Beside an
+/// instruction, objects are settings or the replies of an API.
+pub(in crate::format) fn has_options(column: &str, cell: &Value, question: &str) -> bool {
+    is_any(column, &OPTIONS)
+        && (cell.is_string() || cell.is_array() || cell.is_object())
+        && !(is_instruction(question) && cell.get(0).unwrap_or(cell).is_object())
+}
+
+fn is_instruction(column: &str) -> bool {
+    is_any(column, &["instruction", "prompt"])
+}
+
+fn is_any(name: &str, known: &[&str]) -> bool {
+    known.iter().any(|it| is_spelling_of(name, it))
 }
 
 /// Checks a row with standard names whose prompt has been read.
@@ -41,17 +57,33 @@ pub(in crate::format) fn check(
     let added = ["input", "system"].into_iter().filter(|name| columns.was_read(name));
     let added = added.filter_map(|name| columns.peek(name)?.as_str());
     let shown = Vec::from_iter(added.chain([asked]));
-    let passages =
-        columns.unread().filter(|it| is_passage(it, question) && !filled.reads(it, settings));
-    let found = passages.filter_map(|column| {
+    let is_shown = |text: &str| shown.iter().any(|it| quotes(it, text));
+    let found = columns.unread().filter_map(|column| {
         let cell = columns.peek(column)?;
-        let passage = longest_text(cell).filter(|it| it.contains(char::is_alphanumeric))?;
-        Some((column, cell, shown.iter().any(|it| quotes(it, passage))))
+        let is_quoted = if has_options(column, cell, question) {
+            all_texts(cell, &is_shown)
+        } else if is_passage(column, question) {
+            is_shown(longest_text(cell).filter(|it| it.contains(char::is_alphanumeric))?)
+        } else {
+            return None;
+        };
+        (!filled.reads(column, settings)).then_some((column, cell, is_quoted))
     });
     let (column, cell, is_quoted) = found.min_by_key(|(_, _, is_quoted)| *is_quoted)?;
     let can_be_input =
         cell.is_string() && name != "prompt" && columns.peek("input").is_none_or(is_blank);
     Some(Finding::UnreadPassage { column: column.to_owned(), can_be_input, is_quoted })
+}
+
+/// Returns whether all texts and numbers in a cell pass a test.
+fn all_texts(cell: &Value, test: &dyn Fn(&str) -> bool) -> bool {
+    match cell {
+        Value::Array(items) => items.iter().all(|it| all_texts(it, test)),
+        Value::Object(keys) => keys.values().all(|it| all_texts(it, test)),
+        Value::String(text) => test(text),
+        Value::Number(number) => test(&number.to_string()),
+        Value::Null | Value::Bool(_) => true,
+    }
 }
 
 /// Returns the text of a cell, or the longest one in a list or an object.

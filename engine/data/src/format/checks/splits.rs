@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::column_names::is_known_column;
+use crate::column_names::{column_key, is_known_column};
 
 /// Words that name each split in a path, the usual one first.
 pub(crate) const KEYWORDS: [&[&str]; 3] = [
@@ -21,8 +21,13 @@ pub(crate) fn split_in(row: &Map<String, Value>, column: &str) -> Option<usize> 
     split_named(row.get(column)?.as_str()?.trim())
 }
 
-/// Columns whose first cell names a split, with their number of rows for each split. A standard column,
-/// such as `label`, is none of them.
+/// Returns whether a name is a usual one of a column of splits, such as `split` or `SemEval_set`.
+pub(super) fn is_named_for_splits(name: &str) -> bool {
+    matches!(column_key(name).rsplit('_').next(), Some("split" | "set"))
+}
+
+/// Columns that are named for splits or whose first cell names one, with their number of rows for each
+/// split. A standard column, such as `label`, is none of them.
 #[derive(Clone, Default)]
 pub(crate) struct SplitColumns {
     rows: u64,
@@ -32,7 +37,9 @@ pub(crate) struct SplitColumns {
 impl SplitColumns {
     pub(crate) fn add(&mut self, row: &Map<String, Value>) {
         if self.rows == 0 {
-            let named = row.keys().filter(|it| split_in(row, it).is_some() && !is_known_column(it));
+            let named = row.keys().filter(|it| {
+                is_named_for_splits(it) || (split_in(row, it).is_some() && !is_known_column(it))
+            });
             self.columns = named.map(|name| (name.clone(), [0; 3])).collect();
         }
         self.rows += 1;
@@ -45,25 +52,45 @@ impl SplitColumns {
 
     /// Returns whether no column marks a held-out row among all rows, or among the first `enough`.
     pub(crate) fn is_settled(&self, enough: Option<u64>) -> bool {
+        let keeps_all = |(name, [train, validation, test]): &(String, [u64; 3])| {
+            if is_named_for_splits(name) { *train == self.rows } else { validation + test == 0 }
+        };
         self.columns.is_empty()
-            || (enough.is_some_and(|rows| rows <= self.rows)
-                && self.columns.iter().all(|(_, [_, validation, test])| validation + test == 0))
+            || (enough.is_some_and(|rows| rows <= self.rows) && self.columns.iter().all(keeps_all))
     }
 
-    /// Returns the column that assigns most rows to splits, and only some to training.
+    /// Returns the columns that assign rows to splits.
+    pub(super) fn names(&self) -> Vec<&str> {
+        let assigning = self.columns.iter().filter(|(name, counts)| self.assigns(name, counts));
+        assigning.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Returns whether a column names a split in most rows, or in any if it is named for splits.
+    fn assigns(&self, name: &str, counts: &[u64; 3]) -> bool {
+        let marked: u64 = counts.iter().sum();
+        2 * marked > self.rows || (marked > 0 && is_named_for_splits(name))
+    }
+
+    /// Returns the column that assigns rows to splits, and only some to training.
     pub(crate) fn marking(&self) -> Option<&str> {
-        let found = self.columns.iter().find(|(_, [train, validation, test])| {
-            let held_out = validation + test;
-            *train > 0 && held_out > 0 && 2 * (train + held_out) > self.rows
+        let found = self.columns.iter().find(|(name, counts)| {
+            let [train, validation, test] = *counts;
+            let has_others =
+                validation + test > 0 || (train < self.rows && is_named_for_splits(name));
+            train > 0 && has_others && self.assigns(name, counts)
         });
         found.map(|(name, _)| name.as_str())
     }
 
-    /// Returns the number of rows in each split of a column. Those without a mark are for training.
+    /// Returns the number of rows in each split of a column. Those with another value are in none.
     pub(crate) fn sizes(&self, column: &str) -> [u64; 3] {
         let counts = self.columns.iter().find(|(name, _)| name == column).map(|it| it.1);
-        let [_, validation, test] = counts.unwrap_or_default();
-        [self.rows - validation - test, validation, test]
+        counts.unwrap_or_default()
+    }
+
+    /// Returns the number of all rows.
+    pub(crate) fn rows(&self) -> u64 {
+        self.rows
     }
 
     /// Describes the fault of training rows that have a [`Self::marking`] column. The selection of files
@@ -72,7 +99,7 @@ impl SplitColumns {
         let name = self.marking()?;
         let (all, [train, ..]) = (self.rows, self.sizes(name));
         Some(format!(
-            "the column `{name}` marks {} of the {all} training rows for validation or test; give \
+            "the column `{name}` marks {} of the {all} training rows as not for training; give \
              their file to the command line as a data set of its own, which takes its split `train`, \
              or set `dataset_split: all` to train on them",
             all - train
@@ -93,7 +120,8 @@ mod tests {
             }
             columns.marking().map(|name| columns.sizes(name))
         };
-        assert_eq!(sizes("part", "test Train val restval"), Some([2, 1, 1]));
+        assert_eq!(sizes("part", "test Train val restval"), Some([1, 1, 1]));
+        assert_eq!(sizes("SemEval_set", "TRIAL TRAIN TRAIN"), Some([2, 0, 0]));
         assert_eq!(sizes("label", "test train"), None);
         for cells in ["train train", "train bus car", "valid invalid", "train test bus car"] {
             assert_eq!(sizes("part", cells), None, "{cells}");
