@@ -14,7 +14,7 @@ use fleetune_shared::SweepView;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::{
     Artifact, ArtifactKind, FileName, JobId, PipelinePhase, PipelineSpec, PipelineView, RequestId,
-    TrainSummary,
+    TrainSummary, Work,
 };
 
 use super::models::Models;
@@ -59,7 +59,7 @@ pub(super) fn identity(job: &Job) -> String {
     let mut inputs = Vec::from_iter(job.spec.to_spec().inputs.iter().map(|it| it.file.blob));
     inputs.sort_unstable();
     let edition = match job.spec.to_work() {
-        fleetune_shared::Work::Train { recipe } => Some(recipe.keys().edition()),
+        Work::Train { recipe } => Some(recipe.keys().edition()),
         _ => None,
     };
     format!("{} {edition:?} {:?} {inputs:?}", job.spec.kind().name(), job.spec.sweep_keys)
