@@ -124,6 +124,9 @@ impl Translation<'_> {
         let config = self.agreed(&all, "dataset_config", "", |set| !set.is_file());
         let is_text = |set: &DataSet| format(set).is_some_and(|format| format == "text");
         let field = self.agreed(&all, "dataset_text_field", "", is_text);
+        // Among other formats, only this key says that a text is plain.
+        let is_mixed = all.iter().any(|set| is_text(set)) && !all.iter().all(|set| is_text(set));
+        let field = field.or_else(|| is_mixed.then(|| json!("text")));
         for (key, value) in [("dataset_config", config), ("dataset_text_field", field)] {
             self.recipe.extend(value.map(|value| (key.to_owned(), value)));
         }

@@ -195,6 +195,10 @@ fn a_config_keeps_the_defaults_of_its_tool() {
             ("val_set_size: 0.1; load_best_model_at_end: true", "load_best_model_at_end: true"),
             ("datasets: [{path: book.txt, type: completion}]", "sample_by: line"),
             ("datasets: [{path: data/notes.jsonl, type: completion}]", absent),
+            (
+                "datasets: [{path: a.jsonl, type: completion}, {path: b.jsonl, type: alpaca}]",
+                "dataset_text_field: text",
+            ),
         ],
     );
 }

@@ -70,6 +70,9 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     if source.sees() {
         hasher.update(b" with vision");
     }
+    if settings.names_text_field {
+        hasher.update(b" with a named text");
+    }
     if settings.generates {
         hasher.update(b" with their rows");
     }

@@ -378,7 +378,7 @@ fn scope_of(source: RowSource<'_>, set: usize) -> Scope {
             .prompt_template
             .is_some_and(|it| it.contains('{')),
         infers_text: source.settings.format == DataFormat::Auto
-            && source.settings.text_field == "text"
+            && !source.settings.names_text_field
             && !source.settings.names.columns.contains_key("text"),
         takes_several_splits: takes_several_splits(source.settings, set),
     }

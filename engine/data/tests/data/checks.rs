@@ -180,7 +180,9 @@ fn classes_beside_a_text_are_not_dropped_unasked() {
         assert_refusal(bench.load(rows(name, values), ""), part);
     }
     let text = rows("spam", ["0", "1"]);
-    for keys in ["dataset_format: text", "completion_template: '{{ spam }}'"] {
+    for keys in
+        ["dataset_format: text", "dataset_text_field: text", "completion_template: '{{ spam }}'"]
+    {
         assert_eq!(bench.load(&text, keys).unwrap().len(), 4, "{keys}");
     }
     assert_warning(&bench.load_by(RowRules::Fourth, &text, ""), "");

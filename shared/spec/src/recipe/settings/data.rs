@@ -31,6 +31,8 @@ pub struct DataSettings {
     pub format: DataFormat,
     /// Name of the column with plain text.
     pub text_field: String,
+    /// Whether the recipe names that column, even as `text`.
+    pub names_text_field: bool,
     /// Names in the data that differ from the expected ones.
     pub names: DataNames,
     /// Maximum number of rows to use.

@@ -41,6 +41,7 @@ pub(super) fn data(rules: Rules, file: &RecipeKeys) -> Result<DataSettings, Reci
         text_field: rules
             .path("dataset_text_field", file.dataset_text_field.as_ref())?
             .unwrap_or("text".into()),
+        names_text_field: file.dataset_text_field.is_some(),
         names: names(rules, file)?,
         rows_max: file
             .max_samples
