@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
+use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::parse_literal;
 use fleetune_shared::labels::{Classes, Label};
 use regex::Regex;
@@ -46,6 +47,7 @@ pub(super) struct Table {
     /// Rank and bytes of each sampled row. Half of all rows have rank 0, a quarter rank 1, and so on.
     sampled: Vec<(u32, usize)>,
     rank_min: u32,
+    splits: SplitColumns,
 }
 
 /// Summary of the cells of a column that are not empty. Each language of a nested `translation` is a
@@ -69,8 +71,8 @@ pub(super) struct Column {
     pub(super) is_typed: bool,
     /// Whether a cell begins or ends with white space, which `counts` leaves out.
     pub(super) is_padded: bool,
-    /// Whether it has selected the rows as a split.
-    has_selected: bool,
+    /// Whether training takes its cells for the names of splits.
+    names_splits: bool,
     pub(super) cells: u64,
     /// Number of rows that have it, even as an empty cell.
     pub(super) rows: u64,
@@ -85,6 +87,7 @@ pub(super) struct Column {
 
 impl Table {
     pub(super) fn add(&mut self, row: Row) {
+        self.splits.add(&row);
         let row = Rc::new(row);
         let rank = self.rows.wrapping_mul(SPREAD).leading_zeros();
         let is_sampled = rank >= self.rank_min;
@@ -155,13 +158,11 @@ impl Table {
         sampled.chain(self.columns.iter().filter_map(|it| it.example.as_deref().cloned()))
     }
 
-    /// Finds the column that has selected these rows, which are a part of their data set. Most of its cells
-    /// name their split.
+    /// Marks the columns of splits, after the last row.
     pub(super) fn mark_split(&mut self) {
+        let names = self.splits.names();
         for column in self.columns.iter_mut().filter(|it| !it.is_called(words::LABELS)) {
-            let counts = column.counts.iter();
-            let marks = counts.filter(|(cell, _)| words::position(words::SPLITS, cell).is_some());
-            column.has_selected = 2 * marks.map(|(_, rows)| *rows).sum::<u64>() > self.rows;
+            column.names_splits = names.contains(&column.name.as_str());
         }
     }
 
@@ -320,7 +321,7 @@ impl Column {
 
     /// Returns whether it assigns rows to splits. Only a flag makes it a prompt or an answer.
     pub(super) fn is_split(&self) -> bool {
-        self.has_selected || self.is_called("split fold") && !self.has_sentences()
+        self.names_splits || self.is_called("split fold") && !self.has_sentences()
     }
 
     /// Returns whether it has one side of a translation.

@@ -27,9 +27,6 @@ pub(super) const SUBJECTS: &str = "hypothesis subject description headline tweet
 pub(super) const METADATA: &str = "id ids qid idx index uid uuid guid unnamed url date time timestamp \
     timezone created updated split fold lang language locale license author annotator username \
     location coord coordinates latitude longitude confidence count meta metadata";
-/// Cells that assign a row to a split.
-pub(super) const SPLITS: &str =
-    "train training validation valid dev val test testing eval evaluation";
 /// Metadata, unless the column has sentences.
 pub(super) const ORIGINS: &str = "source user system";
 /// Texts that are written with knowledge of the answer.

@@ -9,7 +9,7 @@ mod images;
 mod leak;
 pub mod pairs;
 pub mod passages;
-pub(crate) mod splits;
+pub mod splits;
 
 use std::mem::discriminant;
 

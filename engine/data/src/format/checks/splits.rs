@@ -28,14 +28,15 @@ pub(super) fn is_named_for_splits(name: &str) -> bool {
 
 /// Columns that are named for splits or whose first cell names one, with their number of rows for each
 /// split. A standard column, such as `label`, is none of them.
-#[derive(Clone, Default)]
-pub(crate) struct SplitColumns {
+#[derive(Clone, Debug, Default)]
+pub struct SplitColumns {
     rows: u64,
     columns: Vec<(String, [u64; 3])>,
 }
 
 impl SplitColumns {
-    pub(crate) fn add(&mut self, row: &Map<String, Value>) {
+    /// Takes the next row.
+    pub fn add(&mut self, row: &Map<String, Value>) {
         if self.rows == 0 {
             let named = row.keys().filter(|it| {
                 is_named_for_splits(it) || (split_in(row, it).is_some() && !is_known_column(it))
@@ -59,9 +60,14 @@ impl SplitColumns {
             || (enough.is_some_and(|rows| rows <= self.rows) && self.columns.iter().all(keeps_all))
     }
 
-    /// Returns the columns that assign rows to splits.
-    pub(super) fn names(&self) -> Vec<&str> {
-        let assigning = self.columns.iter().filter(|(name, counts)| self.assigns(name, counts));
+    /// Returns the columns that assign rows to splits, even if these rows are only one of them. Under
+    /// another name than a usual one, every row must name a split, since `valid` can also be a class.
+    #[must_use]
+    pub fn names(&self) -> Vec<&str> {
+        let assigning = self.columns.iter().filter(|(name, counts)| {
+            self.assigns(name, counts)
+                && (is_named_for_splits(name) || counts.iter().sum::<u64>() == self.rows)
+        });
         assigning.map(|(name, _)| name.as_str()).collect()
     }
 
@@ -125,6 +131,17 @@ mod tests {
         assert_eq!(sizes("label", "test train"), None);
         for cells in ["train train", "train bus car", "valid invalid", "train test bus car"] {
             assert_eq!(sizes("part", cells), None, "{cells}");
+        }
+    }
+
+    #[test]
+    fn one_split_shows_its_column() {
+        for (cells, expected) in [("train train", 1), ("valid valid invalid", 0)] {
+            let mut columns = SplitColumns::default();
+            for cell in cells.split(' ') {
+                columns.add(&Map::from_iter([("part".to_owned(), Value::from(cell))]));
+            }
+            assert_eq!(columns.names().len(), expected, "{cells}");
         }
     }
 }

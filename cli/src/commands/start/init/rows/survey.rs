@@ -18,7 +18,7 @@ use super::COUNTED_MAX;
 use super::layout::tower;
 use crate::Failure;
 use crate::output::{Output, Progress};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, slices_folder};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// The training files, as the draft reads them.
 pub(super) struct Survey {
@@ -87,10 +87,7 @@ impl Survey {
             || tower(planned),
             survey_by,
         )?;
-        let slices = slices_folder();
-        if files.iter().any(|file| file.starts_with(&slices)) {
-            table.mark_split();
-        }
+        table.mark_split();
 
         let found =
             Self { table, recipe, prompting, plain_text, image_use, image_remedy, open_folder };
