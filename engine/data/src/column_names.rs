@@ -153,7 +153,8 @@ pub(crate) fn is_named_for_classes(name: &str) -> bool {
 }
 
 /// Returns whether a name is that of the ids or the indices of rows, such as `pair_ID`.
-pub(crate) fn is_id_column(name: &str) -> bool {
+#[must_use]
+pub fn is_id_column(name: &str) -> bool {
     let key = column_key(name);
     let is_id = key.rsplit('_').next().is_some_and(|word| IDS.contains(&word));
     let is_of_pandas = key == "unnamed:_0" || key.starts_with("__index_level_");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use fleetune_data::encoding::empty_prompts::EmptyPrompts;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::mixture::sample;
 use fleetune_data::sets::overlap::RowIds;
@@ -229,8 +230,9 @@ impl TaskSet {
         let (mut row_ids, mut positions, mut asked) = (RowIds::default(), Vec::new(), Vec::new());
         let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(reader.layout()));
         survey.fewshot_bytes = fewshot.as_deref().map_or(0, Fewshot::text_bytes);
-        let mut has_tool_turns = false;
+        let (mut has_tool_turns, mut splits) = (false, SplitColumns::default());
         let read = |row: &Row| -> Result<Item, String> {
+            splits.add(row);
             let (item, warning) = (Item::read(&reader, row, scoring)?, reader.warning(row));
             if let Some(warning) = warning.as_deref().filter(|_| defaults.refuses_stray_text) {
                 refuse_stray_text(&item, warning)?;
@@ -257,6 +259,7 @@ impl TaskSet {
             survey.add(item);
             Ok(())
         })?;
+        survey.forget_ids_and_splits(&splits);
         if let Some(fault) = survey.unlabelled_fault().filter(|_| defaults.refuses_stray_text) {
             return Err(EngineError::input(fault));
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_data::column_names::is_id_column;
+use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_shared::Notice;
 use fleetune_shared::abridge::abridged;
 use fleetune_shared::labels::Label;
@@ -112,6 +114,14 @@ impl Survey {
         }
         if self.first_question.is_none() && item.question.is_some() {
             self.first_question = Some(item);
+        }
+    }
+
+    /// Removes ids and the columns of `splits` from the unread columns, as training does.
+    pub(super) fn forget_ids_and_splits(&mut self, splits: &SplitColumns) {
+        let splits = splits.names();
+        for names in [&mut self.unread_columns, &mut self.beside_text] {
+            names.retain(|name| !is_id_column(name) && !splits.contains(&name.as_str()));
         }
     }
 

@@ -403,12 +403,13 @@ fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
     assert_eq!((metric(&found[1], "exact_match"), found[1].lines.lines().count()), (Some(0.5), 2));
     assert!(notes.contains("count as wrong: 1 of 2"), "{notes}");
 
-    let question = json!({"question": "Calm?", "context": "At sea.", "answer": "No", "id": 7});
+    let question =
+        json!({"question": "Calm?", "context": "At sea.", "answer": "No", "id": 7, "url": "a"});
     let (found, notes) = reports(&run, &format!("{row}\n{question}"));
     assert_eq!(metric(&found[1], "exact_match"), Some(0.0));
     assert_eq!(answer(&found[1], 0)["question"], "Calm?\nAt sea.");
     assert!(
-        notes.contains("only for the loss: 1") && notes.contains("any prompt: `id`"),
+        notes.contains("only for the loss: 1") && notes.contains("any prompt: `url`"),
         "{notes}"
     );
 
