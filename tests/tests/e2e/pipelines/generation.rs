@@ -301,6 +301,7 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     assert_eq!(fleet.0.show(4)["summary"]["rows"], 2);
 
     // A note about the rows of a stage names the stage.
+    fleet.write("rows.csv", "topic,prompt\nsea,Who?\nland,How?\n");
     let stages = format!(
         "stages:
   rows: {{recipe: {{{draw}, dataset_name: rows.csv}}}}
@@ -309,7 +310,7 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     fleet.write("stages.yaml", &stages);
     let notes = fleet.0.cli(&["pipeline", "stages.yaml", "--dry-run"]).stderr;
     let notes = String::from_utf8(notes).unwrap();
-    assert!(notes.contains("`id` (first seen in job:rows/rows-00000.jsonl"), "{notes}");
+    assert!(notes.contains("`topic` (first seen in job:rows/rows-00000.jsonl"), "{notes}");
 }
 
 #[test]
