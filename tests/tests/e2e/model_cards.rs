@@ -123,9 +123,10 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
     let user = User::of(&fleet);
     user.hub.put("lab/tiny", &hub_files(&small_model()));
     let row = |n| format!("{{\"prompt\": \"Hi {n}\", \"completion\": \" you\"}}\n");
-    user.write("rows.jsonl", String::from_iter((0..12).map(row)));
+    user.write("trained.jsonl", String::from_iter((0..12).map(row)));
+    user.write("rows.jsonl", String::from_iter((12..24).map(row)));
     let recipe =
-        "model_name_or_path: lab/tiny\ndataset_name: rows.jsonl\nmax_steps: 1\nmax_length: 32";
+        "model_name_or_path: lab/tiny\ndataset_name: trained.jsonl\nmax_steps: 1\nmax_length: 32";
     user.write(
         "s.yaml",
         format!("{recipe}\nname: s\ntest_split_size: 4\nsweep: {{parameters: {{seed: [1, 2]}}}}"),

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use fleetune_data::rows::trained_text::RunningText;
 use fleetune_data::sources::formats::is_markdown;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
@@ -280,9 +281,10 @@ impl Checker {
     }
 }
 
-/// Checks the images, rewards and scorers of a local run, and prints the warnings about them. Its log has
-/// the other notes.
+/// Checks the running text, images, rewards and scorers of a local run, and prints the warnings about them.
+/// Its log has the other notes.
 pub(crate) fn check_local_run(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
+    RunningText::require_unit(planned.recipe.keys(), &planned.data)?;
     let has_images = planned.recipe.vision().is_some();
     let _progress = has_images.then(|| Checker::new(output));
     if planned.recipe.all_scorers().next().is_some() {

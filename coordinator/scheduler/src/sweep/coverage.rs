@@ -189,7 +189,7 @@ mod tests {
         let (old, new) = (sweep("defaults_edition: 1"), sweep(""));
         let values = Values::from_iter([("model_name_or_path".to_owned(), json!("a"))]);
         assert_eq!(changed_default(&old, &new, &values), Some("split_seed"));
-        let named = sweep("defaults_edition: 1\\nsplit_seed: 42\\nload_best_model_at_end: false");
+        let named = sweep("defaults_edition: 1\nsplit_seed: 42\nload_best_model_at_end: false");
         assert_eq!(changed_default(&named, &new, &values), None);
         assert_eq!(changed_default(&old, &new, &Values::new()), Some("defaults_edition"));
         assert_eq!(changed_default(&old, &old, &Values::new()), None);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use fleetune_spec::DataFiles;
 use fleetune_spec::recipe::{FinetuningTask, RecipeKeys};
 
 use super::options::FileOptions;
@@ -45,6 +46,19 @@ impl RunningText {
             is_all_data &= reader.text_files.has(path);
         }
         Ok(reader.plain_text.and_then(|it| it.running).map(|path| Self { path, is_all_data }))
+    }
+
+    /// Checks that a run reads no running text by lines, in training or in validation.
+    ///
+    /// # Errors
+    /// If it does, or the first row of a text file cannot be read.
+    pub fn require_unit(keys: &RecipeKeys, data: &DataFiles) -> Result<()> {
+        for files in [&data.sets.concat(), &data.held_out] {
+            if let Some(text) = Self::learned_by_lines(keys, files)? {
+                return Err(text.refusal());
+            }
+        }
+        Ok(())
     }
 
     /// Returns the error of a recipe that would learn it by lines.

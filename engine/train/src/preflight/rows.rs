@@ -154,11 +154,7 @@ impl RowChecks {
     /// Refuses unusable data. Returns the refusal instead if unread rows could avert it.
     fn doubt(&mut self, run: Run<'_>, rows: &Rows) -> Result<Option<String>> {
         let keys = run.recipe.keys();
-        for files in [&run.order.data.sets.concat(), &run.order.data.held_out] {
-            if let Some(text) = RunningText::learned_by_lines(keys, files)? {
-                return Err(text.refusal().into());
-            }
-        }
+        RunningText::require_unit(keys, &run.order.data)?;
         let data = match &rows.loaded {
             Ok(loaded) => &loaded.data,
             Err(why) if rows.is_inconclusive => return Ok(Some(why.clone())),

@@ -41,6 +41,8 @@ pub(super) struct Workload {
     /// Whether a row that is too long counts for `exact_match`, and whether scorers read one.
     judges_too_long: bool,
     scores_too_long: bool,
+    /// Whether the user has set the limit that such a row exceeds.
+    is_limit_given: bool,
     beyond_context: Rows,
 }
 
@@ -90,6 +92,7 @@ impl Workload {
             count(&mut self.too_long);
             self.judges_too_long |= is_judged;
             self.scores_too_long |= task.item.is_scored;
+            self.is_limit_given |= !task.item.limit_follows_answer;
         }
         if task.is_beyond_context {
             count(&mut self.beyond_context);
@@ -142,7 +145,8 @@ impl Workload {
         } else if self.scores_too_long {
             Notice::note(text("are cut off, which lowers their scores"))
         } else {
-            Notice::note(text("count for the loss, but get no `exact_match`"))
+            let text = text("count for the loss, but get no `exact_match`");
+            if self.is_limit_given { Notice::warning(text) } else { Notice::note(text) }
         })
     }
 }
