@@ -464,6 +464,21 @@ fn a_job_that_generates_nothing_says_why_and_shows_no_token_limit() {
 }
 
 #[test]
+fn a_preview_of_all_rows_lacks_those_that_validate() {
+    let sandbox = &Sandbox::new(PROGRAM);
+    let row = |n| format!("{}\n", json!({"prompt": format!("Bay {n}?"), "completion": " calm"}));
+    write(sandbox, "rows.jsonl", String::from_iter((0..8).map(row)));
+    write_recipe(sandbox, "one.yaml", json!({"test_split_size": 1}));
+    let shown = run(sandbox, "train one.yaml --preview 8").to_string();
+    let hidden = Vec::from_iter((0..8).filter(|n| !shown.contains(&format!("Bay {n}?"))));
+    assert_eq!(hidden.len(), 1, "{shown}");
+    run(sandbox, "train one.yaml --device cpu --out out");
+    let flags = "--data rows.jsonl --no-base --max-new-tokens 4 --answers said.jsonl";
+    assert_eq!(run(sandbox, &format!("eval out {flags}"))[0]["rows"], 1);
+    assert!(first_answer(sandbox).to_string().contains(&format!("Bay {}?", hidden[0])));
+}
+
+#[test]
 fn a_table_is_read_in_the_named_encoding() {
     let sandbox = &Sandbox::new(PROGRAM);
     write(sandbox, "test.csv", b"question,answer\n\xE4\xE0,yes\n");

@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::recipe::asking::prompting_of_recipe;
 use fleetune_spec::recipe::defaults::EvalDefaults;
 use fleetune_spec::recipe::split::split_seed;
+use fleetune_spec::recipe::{DataSettings, HeldOut};
 use fleetune_spec::vision::Size;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
@@ -16,13 +16,14 @@ use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
 use super::overlap::{Overlap, RowIds, trained_ids};
 use super::prompts::Prompts;
+use super::row_count::has_more_rows;
 use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::model_format::ModelFormat;
 use crate::chat::model_format::learnable::LearnableTokens;
 use crate::chat::tokenizer::Tokenizer;
 use crate::encoding::collect::DataStats;
-use crate::encoding::scan::Scan;
+use crate::encoding::scan::{Extent, Scan};
 use crate::encoding::source::RowSource;
 use crate::reading::{Reading, of_held_out};
 use crate::rows::options::FileOptions;
@@ -60,7 +61,7 @@ pub struct Preview {
 }
 
 /// Returns a preview of the first `count` rows of a training order for a model with `spec`. `tools`
-/// has the schemas of the recipe's tools.
+/// has the schemas of the recipe's tools. If these are all rows, it leaves out those for validation.
 ///
 /// # Errors
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
@@ -84,12 +85,30 @@ pub fn preview_with_tools(
         options,
         tools: Some(tools).filter(|it| !it.is_empty()),
     };
-    let mut dataset = Dataset::load_sets(source, None)?.0.pack(&settings)?;
+    let mut dataset = Dataset::load_sets(source, None)?.0;
+    let draws_rows = matches!(settings.held_out, HeldOut::Part(_) | HeldOut::Rows(_))
+        && !options.reads_blocks(&settings);
+    // The draw depends on all rows.
+    if draws_rows && !has_more_rows(&order.data, &order.recipe, count, Extent::All)? {
+        dataset = without_validation(&dataset, &settings, split_seed(&order.recipe))?;
+    }
+    let mut dataset = dataset.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
     // One document has many blocks.
     let shown = if options.reads_blocks(&settings) { count.max(1) as usize } else { usize::MAX };
     let sequences = (0..dataset.len().min(shown)).map(|i| previews(&dataset.rows(i)?, tokenizer));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
+}
+
+/// Returns `all` rows of a run but those that `test_split_size` draws.
+fn without_validation(all: &Dataset, settings: &DataSettings, seed: u64) -> Result<Dataset> {
+    let mut trained = [Vec::from_iter(0..all.len() as u32)];
+    hold_out(all, &mut trained, settings, Split::ByTasks, seed)?;
+    let mut rows = all.select(&trained[0])?;
+    let (held, all) = (all.len() - rows.len(), all.len());
+    rows.notes
+        .push(format!("rows that are held out for validation are not shown: {held} of {all}"));
+    Ok(rows)
 }
 
 /// Result of reading a data set without training.
