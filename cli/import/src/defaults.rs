@@ -5,7 +5,7 @@ use std::path::Path;
 use fleetune_data::rows::options::{FileOptions, plain_text_in};
 use fleetune_data::{files_of, is_data_file};
 use fleetune_shared::recipe::sample_by::SampleBy;
-use fleetune_shared::recipe::{DataFormat, OneOrMany, RecipeKeys};
+use fleetune_shared::recipe::{DataFormat, FinetuningTask, OneOrMany, RecipeKeys};
 
 /// Writes the other tools' defaults into the recipe of a config in `folder`, if they can have an effect.
 pub(super) fn write_out(recipe: &mut RecipeKeys, folder: &Path) {
@@ -14,6 +14,10 @@ pub(super) fn write_out(recipe: &mut RecipeKeys, folder: &Path) {
     }
     if recipe.test_split_size.is_some() {
         recipe.split_seed = recipe.split_seed.or(recipe.seed);
+    }
+    let is_sampled = matches!(recipe.task, Some(FinetuningTask::Grpo | FinetuningTask::Rloo));
+    if is_sampled && recipe.lora_dropout.is_some_and(|it| it > 0.0) {
+        recipe.disable_dropout.get_or_insert(false);
     }
     let names = recipe.dataset_name.as_ref().map(OneOrMany::to_vec).unwrap_or_default();
     let is_text = recipe.dataset_format == Some(DataFormat::Text);

@@ -6,7 +6,7 @@ use fleetune_shared::recipe::Method;
 /// Returns a warning for each noise of the trained pass that the old or the reference policy lacks.
 pub(crate) fn noise_warnings(recipe: &Recipe) -> Vec<String> {
     let Some(online) = recipe.objective.online() else { return Vec::new() };
-    if online.generation.steps() <= 1 && !online.algorithm.uses_reference() {
+    if !online.compares_passes() {
         return Vec::new();
     }
     let warning = |key: &str, remedy: &str| {
@@ -33,7 +33,12 @@ mod tests {
     #[test]
     fn only_a_ratio_or_a_reference_makes_noise_a_fault() {
         let start = "model_name_or_path: m\ndataset_name: d\ntask: grpo\nrewards: [json]";
-        let keys = ["", "num_iterations: 2", "beta: 0.1", "beta: 0.1\ndisable_dropout: true"];
+        let keys = [
+            "disable_dropout: false",
+            "num_iterations: 2\ndisable_dropout: false",
+            "beta: 0.1\ndefaults_edition: 1",
+            "beta: 0.1",
+        ];
         for (noise, expected) in [
             ("lora_dropout", [false, true, true, false]),
             ("neftune_noise_alpha", [false, true, true, true]),

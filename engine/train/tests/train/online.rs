@@ -153,7 +153,7 @@ fn a_run_that_is_stopped_anywhere_ends_as_an_undisturbed_one() {
     let (reward, initial) = (reward_model(), tiny(json!({"max_steps": 1})));
     initial.0.steps();
     for keys in [
-        json!({"num_iterations": 2, "beta": 0.1, "lora_dropout": 0.1, "use_adaptive_entropy": true, "entropy_target": 9}),
+        json!({"num_iterations": 2, "beta": 0.1, "lora_dropout": 0.1, "disable_dropout": false, "use_adaptive_entropy": true, "entropy_target": 9}),
         json!({"task": "rloo", "steps_per_generation": 2, "test_split_size": 2, "eval_steps": 2}),
         json!({"use_peft": false, "beta": 0.1, "sync_ref_model": true, "ref_model_sync_steps": 1}),
         json!({"task": "ppo", "num_ppo_epochs": 2, "num_mini_batches": 2, "max_steps": 6, "rewards": [{"model": "m"}]}),

@@ -402,7 +402,8 @@ pub struct RecipeKeys {
     pub simpo_gamma: Option<f64>,
     /// Reward: weight of the term that moves the mean reward towards zero, arXiv 2312.09244.
     pub center_rewards_coefficient: Option<f64>,
-    /// Disable dropout. Default true for all tasks but `sft`, `grpo` and `rloo`.
+    /// Disable dropout. Default true; `grpo` and `rloo` keep dropout if they have no reference and
+    /// train one step on each generation.
     pub disable_dropout: Option<bool>,
 
     // ── generation ────────────────────────────────────────────────────────────────────────────────

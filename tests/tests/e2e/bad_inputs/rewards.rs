@@ -97,7 +97,8 @@ fn numbers_with_decimal_commas_are_refused_unless_they_are_lists() {
 
 #[test]
 fn a_run_that_learns_nothing_says_so_at_its_end() {
-    let keys = "rewards: [{expression: '1'}]\nmax_steps: 2\nnum_iterations: 2\nlora_dropout: 0.1";
+    let keys = "rewards: [{expression: '1'}]\nmax_steps: 2\nnum_iterations: 2\nlora_dropout: 0.1\n\
+                disable_dropout: false";
     let said = says(&folder(keys, ROWS), "train recipes/r.yaml --out o", true);
     assert!(said.contains("warning: step 2: the model has learned nothing"), "{said}");
     assert!(said.contains("set `disable_dropout: true`"), "{said}");

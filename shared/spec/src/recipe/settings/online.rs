@@ -29,6 +29,12 @@ pub struct Online {
 }
 
 impl Online {
+    /// Returns whether the loss compares the trained pass with one of an old or a reference policy.
+    #[must_use]
+    pub fn compares_passes(&self) -> bool {
+        self.generation.steps() > 1 || self.algorithm.uses_reference()
+    }
+
     /// Returns whether the loss of an answer depends on the others of its micro-batch.
     #[must_use]
     pub fn couples_rows(&self) -> bool {

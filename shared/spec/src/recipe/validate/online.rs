@@ -31,7 +31,7 @@ pub(super) fn online(
     let in_backward = [("optimizer_in_backward", file.optimizer_in_backward == Some(true))];
     rules.absent(&in_backward, "for a task with `rewards`")?;
     let penalty = file.missing_eos_penalty;
-    let online = Online {
+    let mut online = Online {
         generation: generation(rules, file, batching)?,
         rewards: rewards.to_vec(),
         missing_eos_penalty: rules.number("missing_eos_penalty", penalty, 0.0, 0.0, 1e6)?,
@@ -48,12 +48,12 @@ pub(super) fn online(
             )?,
             unique_prompts: file.log_unique_prompts.unwrap_or(false),
         },
-        disable_dropout: file
-            .disable_dropout
-            .unwrap_or(matches!(task, Task::OnlineDpo | Task::Ppo)),
+        disable_dropout: matches!(task, Task::OnlineDpo | Task::Ppo),
         whole_reward_models: whole_models(file),
         algorithm,
     };
+    online.disable_dropout |= online.compares_passes() && file.default_since(2, true, false);
+    online.disable_dropout = file.disable_dropout.unwrap_or(online.disable_dropout);
     let moves_their_base = online.reference_sync.is_some() && online.reward_adapters() > 0;
     let when = "with a reward model, which shares the weights of the reference";
     rules.absent(&[("sync_ref_model", moves_their_base)], when)?;
