@@ -21,9 +21,11 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
-      # The check of released items reads the JSON of this version's rustdoc.
-      - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile default && rustup default 1.100
       - name: Make room for the build and PyTorch
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - uses: actions/cache@v4

@@ -28,7 +28,10 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: rustup default 1.95
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - run: rustup default 1.100
       - run: scripts/package
       - run: |
           notes="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/releases/${GITHUB_REF_NAME#v}.md"
