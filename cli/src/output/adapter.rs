@@ -50,13 +50,15 @@ impl Show for AdapterList<'_> {
         let has_users = self.0.iter().any(|job| job.user != self.0[0].user);
         let has_tags = self.0.iter().any(|job| !job.annotation.tags.is_empty());
         let has_values = self.0.iter().any(|job| !job.sweep_keys.is_empty());
+        // Reports and rows have few measures, and must not crowd out what the results were made from.
+        let headings = Vec::from_iter(measures.headings().map(|it| format!("~{it}")));
         let mut columns = vec!["job"];
         columns.extend(has_users.then_some("user"));
-        columns.extend(["name", "kind", "?>step"]);
-        columns.extend(measures.headings());
-        columns.extend(has_tags.then_some("?tags"));
-        columns.extend(has_values.then_some("?values"));
-        columns.extend(["??>size", "?base", "?data", "??ended"]);
+        columns.extend(["name", "kind", "??>step"]);
+        columns.extend(headings.iter().map(String::as_str));
+        columns.extend(has_tags.then_some("~?tags"));
+        columns.extend(has_values.then_some("~?values"));
+        columns.extend(["??>size", "?base", "?data", "?ended"]);
         let mut table = Table::new(style, &columns);
         let labels = listed_names(self.0, style).into_iter().zip(listed_values(self.0, style));
         for (job, (name, values)) in self.0.iter().zip(labels) {
@@ -182,16 +184,17 @@ fn layers_in(expression: &str) -> Option<String> {
 impl Show for AdapterCard {
     fn table(&self, style: Style) -> String {
         let config = &self.config;
-        let modules = match &config.target_modules {
-            TargetModules::Names(names) => names.join(", "),
-            TargetModules::Word(word) => layers_in(word).unwrap_or_else(|| word.clone()),
+        let mut modules = match &config.target_modules {
+            TargetModules::Names(names) => names.clone(),
+            TargetModules::Word(word) => vec![layers_in(word).unwrap_or_else(|| word.clone())],
         };
+        modules.extend(config.target_parameters.iter().flatten().cloned());
         let mut lines = vec![style.paint(Colour::Strong, &sanitize_line(&self.title))];
         let mut line = |name: &str, text: String| {
             lines.push(format!("  {} {text}", style.paint(Colour::Quiet, &format!("{name:<12}"))));
         };
         line("kind", kind_of(config));
-        line("modules", sanitize_line(&modules));
+        line("modules", sanitize_line(&modules.join(", ")));
         line(
             "base",
             sanitize_line(config.base_model_name_or_path.as_deref().unwrap_or("not named")),

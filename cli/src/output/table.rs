@@ -1,7 +1,7 @@
 //! Tables without lines.
 //!
-//! On a narrow terminal, a table first omits its least important columns, then shortens its recipe keys, and
-//! then wraps its cells at spaces.
+//! On a narrow terminal, a table first omits the optional columns that do not tell its rows apart, and
+//! then the least important ones. It then shortens its recipe keys, and wraps its cells at spaces.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use comfy_table::{Attribute, Cell, CellAlignment, presets};
 
 use super::labels::{KeyColumn, Layout, shorten, widest};
 use super::text::{width_of, wrapped};
-use super::value_texts::in_one_notation;
+use super::value_texts::{MISSING, in_one_notation};
 use super::{Colour, Style};
 
 /// Table with rows of equal length.
@@ -28,6 +28,8 @@ struct Column {
     key: Option<String>,
     /// 0 if the column is always shown. Higher ranks are omitted first.
     omission_rank: usize,
+    /// Whether it is omitted first, whatever its rank, if most rows have no value in it.
+    needs_values: bool,
 }
 
 /// Text of a table, and the lines that each row has in it.
@@ -86,9 +88,13 @@ fn gaps(columns: usize) -> usize {
 impl Table {
     /// Creates a table with these column headings. A column with the prefix `?` is omitted if the
     /// terminal is too narrow, starting with the rightmost; those with `??` go before all others.
+    /// Among them, a column with the same text in every row goes first. So does one with `~` before
+    /// its other prefixes, if most rows have no value in it.
     /// A column with the prefix `>` is right-aligned, and one with `=` has the values of that recipe key.
     pub(crate) fn new(style: Style, columns: &[&str]) -> Self {
         let column = |heading: &&str| {
+            let needs_values = heading.starts_with('~');
+            let heading = &heading[usize::from(needs_values)..];
             let omission_rank = heading.bytes().take_while(|byte| *byte == b'?').count();
             let heading = &heading[omission_rank..];
             let key = heading.strip_prefix('=');
@@ -98,6 +104,7 @@ impl Table {
                 right: heading.starts_with('>'),
                 key: key.map(String::from),
                 omission_rank,
+                needs_values,
             }
         };
         Self { style, columns: columns.iter().map(column).collect(), rows: Vec::new() }
@@ -220,15 +227,24 @@ impl Table {
         others + gaps(columns.len()) + self.last_width(*last)
     }
 
+    /// Returns the key by which columns are omitted, the largest first; `None` if it always stays.
+    fn omission_order(&self, column: usize) -> Option<(bool, usize)> {
+        let Column { omission_rank, needs_values, .. } = self.columns[column];
+        let cells = Vec::from_iter(self.rows.iter().map(|row| row[column].text.as_str()));
+        let empty = cells.iter().filter(|text| ["", MISSING].contains(*text)).count();
+        let is_mostly_empty = needs_values && 2 * empty > cells.len();
+        let is_constant = cells.iter().all(|text| *text == cells[0]);
+        (omission_rank > 0 || is_mostly_empty)
+            .then_some((is_mostly_empty || is_constant, omission_rank))
+    }
+
     /// Returns the columns that fit the width.
     fn shown(&self) -> Vec<usize> {
         let mut shown: Vec<usize> = (0..self.columns.len()).collect();
         let Some(space) = self.style.width else { return shown };
         while self.needed(&shown) > usize::from(space) {
-            let rank = |at: &usize| self.columns[shown[*at]].omission_rank;
-            let Some(at) = (0..shown.len()).filter(|at| rank(at) > 0).max_by_key(rank) else {
-                break;
-            };
+            let order = |at: usize| Some((self.omission_order(shown[at])?, at));
+            let Some((_, at)) = (0..shown.len()).filter_map(order).max() else { break };
             shown.remove(at);
         }
         shown
@@ -363,6 +379,21 @@ mod tests {
             table.row_of(row.iter().map(|text| Field::from(*text)).collect());
         }
         table
+    }
+
+    #[test]
+    fn the_columns_that_tell_rows_apart_stay_longest() {
+        let columns = ["job", "~>gain", "~>loss", "?base", "?left", "??data"];
+        let rows: [&[&str]; 3] = [
+            &["1", "0.5", "1.5", "qwen", "1 h", "jan"],
+            &["2", "–", "1.2", "qwen", "–", "feb"],
+            &["3", "–", "–", "qwen", "–", "mar"],
+        ];
+        let omitted = |width| narrow(width, &columns, &rows).omitted().join(" ");
+        assert_eq!(
+            [33, 27, 21, 15, 3].map(omitted),
+            ["", "BASE", "GAIN BASE", "GAIN BASE DATA", "GAIN BASE LEFT DATA"]
+        );
     }
 
     #[test]
