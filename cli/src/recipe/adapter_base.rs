@@ -292,6 +292,20 @@ impl Named {
     }
 }
 
+/// Returns the paths that the base's `name` in a local adapter may mean, the one from `folder` first.
+pub(super) fn places_of_base(
+    folder: &Path,
+    adapter: &Path,
+    name: &str,
+) -> Result<Vec<PathBuf>, Failure> {
+    // The name is relative to a recipe, whose folder usually contains the adapter.
+    let absolute = std::path::absolute(adapter).map_err(|error| Failure::io(adapter, &error))?;
+    let folders = [folder].into_iter().chain(absolute.ancestors().skip(1));
+    let mut places: Vec<_> = folders.map(|folder| path_in(folder, name)).collect();
+    places.dedup();
+    Ok(places)
+}
+
 async fn base_of_folder(
     context: &Context,
     folder: &Path,
@@ -306,11 +320,7 @@ async fn base_of_folder(
     if name.is_empty() {
         return Err(unknown("its adapter_config.json has no `base_model_name_or_path`"));
     }
-    // The name is relative to a recipe, whose folder usually contains the adapter.
-    let absolute = std::path::absolute(adapter).map_err(|error| Failure::io(adapter, &error))?;
-    let folders = [folder].into_iter().chain(absolute.ancestors().skip(1));
-    let mut places: Vec<_> = folders.map(|folder| path_in(folder, &name)).collect();
-    places.dedup();
+    let places = places_of_base(folder, adapter, &name)?;
     let mut reasons = Vec::new();
     if let Some(record) = PullRecord::of_adapter(adapter)? {
         match stored_base(context, &record.base, &name, &places, files).await {

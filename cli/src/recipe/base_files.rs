@@ -44,7 +44,7 @@ pub(super) fn local_copy(
     if is_fetched(&model, &folder) {
         return Ok(Some(model_in(folder, files)));
     }
-    for place in places.iter().cloned().chain(in_hub_cache(name)) {
+    for place in places.iter().cloned().chain(in_hub_cache(name, ModelFiles::All)) {
         if has_files(&place, files)? {
             return Ok(Some(place));
         }
@@ -119,7 +119,7 @@ fn as_artifact(files: Vec<ArtifactFile>) -> Artifact {
 }
 
 /// Returns the GGUF file among a model's files, if it is one. Of several parts it is the first.
-fn gguf(files: &[ArtifactFile]) -> Option<&ArtifactFile> {
+pub(super) fn gguf(files: &[ArtifactFile]) -> Option<&ArtifactFile> {
     let is_gguf = |file: &&ArtifactFile| file.name.as_str().to_lowercase().ends_with(".gguf");
     files.iter().filter(is_gguf).min_by_key(|file| &file.name)
 }
@@ -132,12 +132,12 @@ fn model_in(folder: PathBuf, files: &[ArtifactFile]) -> PathBuf {
     }
 }
 
-/// Returns the model `name` if the hub's cache has it whole. Contacts no hub.
-fn in_hub_cache(name: &str) -> Option<PathBuf> {
+/// Returns the model `name` if the hub's cache has these `files` of it. Contacts no hub.
+pub(super) fn in_hub_cache(name: &str, files: ModelFiles) -> Option<PathBuf> {
     let name = Name::parse(Kind::Model, name)?;
     // A cache that cannot be read only costs a download.
     let hub = Hub::new(Settings { offline: true, ..Settings::from_environment().ok()? }).ok()?;
-    Some(hub.model(&name, ModelFiles::All, &|_| Ok(()), &mut Vec::new()).ok()?.path)
+    Some(hub.model(&name, files, &|_| Ok(()), &mut Vec::new()).ok()?.path)
 }
 
 /// Returns whether the model at `place` has these files.

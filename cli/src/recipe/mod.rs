@@ -24,6 +24,7 @@ mod judges;
 mod kept_length;
 mod known_hashes;
 mod known_images;
+mod lint_base;
 mod listings;
 mod names;
 mod of_job;
@@ -59,6 +60,7 @@ pub(crate) use hub_model::{ModelSource, size_of_model};
 pub(crate) use inputs::{InputFile, ListedFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use kept_length::KeptLength;
+pub(crate) use lint_base::{lint_base_of_adapter, lint_base_of_files};
 pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, name_on_hub,

@@ -10,6 +10,7 @@ use fleetune_rewards::PythonFile;
 use fleetune_rewards::externals::project::PythonProject;
 use fleetune_shared::fit_model::unused_quantization_note;
 use fleetune_shared::job::training_job;
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names, scorer_targets};
 use fleetune_shared::recipe::settings::user_code::HasUserCode;
@@ -26,6 +27,7 @@ use super::commits::Commits;
 use super::disk::Filler;
 use super::folders::cache_folder;
 use super::known_hashes::KnownHashes;
+use super::lint_base::lint_base_at;
 use super::quantized_training::{QuantizedTraining, leaves_storage_open};
 use super::reward_models::Policy;
 use super::template::decoded_template;
@@ -49,6 +51,8 @@ pub(crate) struct ResolvedRecipe {
     pub(crate) spec: ModelSpec,
     /// Note that the recipe as written would have quantised a base that is never quantised again.
     pub(crate) unused_quantization: Option<String>,
+    /// Note that vLLM would not load the adapter's base.
+    unserved_base: Option<String>,
     /// Present if the recipe has got the keys for running text.
     pub(crate) whole_text: Option<WholeText>,
     /// Whether the recipe has got `load_best_model_at_end: false`, so that no test split chooses its weights.
@@ -72,6 +76,12 @@ impl ResolvedRecipe {
         let (model, spec) = disk.model(&recipe)?;
         let unused_quantization = unused_quantization_note(&recipe, &spec);
         let recipe = recipe.fit_model(&spec)?;
+        let trains_adapter = recipe.keys().kind().trains() && recipe.method.makes_adapter();
+        let unserved_base = if trains_adapter && has_packed_weights(&spec) {
+            lint_base_at(&model.path)?.vllm_note()
+        } else {
+            None
+        };
         recipe.check_supported()?;
         recipe
             .json_response_format()
@@ -115,6 +125,7 @@ impl ResolvedRecipe {
             model,
             spec,
             unused_quantization,
+            unserved_base,
             whole_text,
             spares_test_split,
             local_slots,
@@ -134,6 +145,7 @@ impl ResolvedRecipe {
         });
         [self.unused_quantization.clone(), self.whole_text.map(WholeText::note), of_test_split]
             .into_iter()
+            .chain([self.unserved_base.clone()])
             .flatten()
     }
 

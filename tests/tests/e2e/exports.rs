@@ -173,3 +173,19 @@ fn merge_and_export_say_what_they_keep_of_an_adapter() {
     says(export, 0, "warning: cannot measure how much of the adapter's change");
     says("export tied --out tied.gguf --base moved", 2, "--base has no effect");
 }
+
+#[test]
+fn the_remarks_on_vllm_follow_the_base_that_the_adapter_names() {
+    let folder = Folder::new();
+    folder.train("base", "q_proj");
+    let remark = || {
+        let shown = folder.run("adapters show q_proj", 0);
+        shown.lines().find(|line| line.contains("vLLM")).expect("a line for vLLM").to_owned()
+    };
+    assert!(remark().contains("loads it unchanged"), "{}", remark());
+    let asymmetric = fixture("quantised/dense-gptq-asym/model/config.json");
+    folder.write("base/config.json", &fs::read_to_string(asymmetric).expect("a fixture"));
+    assert!(remark().contains("GPTQ with `sym: false`"), "{}", remark());
+    fs::remove_dir_all(folder.0.path().join("base")).expect("the base is removed");
+    assert!(remark().contains("were not checked"), "{}", remark());
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_shared::peft::{Lint, Reader};
+use fleetune_shared::peft::{Lint, LintBase, Reader};
 use fleetune_shared::recipe::TargetModules;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
@@ -16,10 +16,10 @@ use super::pull::Pull;
 use crate::Failure;
 use crate::commands::remove::Remove;
 use crate::context::Context;
-use crate::fleet::{Selector, scratch_folder};
+use crate::fleet::{Selector, base_files, scratch_folder};
 use crate::model_card::card_of_job;
 use crate::output::{AdapterCard, Output, names_vision, sanitize_line};
-use crate::recipe::{fetch_adapter, result_in};
+use crate::recipe::{fetch_adapter, lint_base_of_adapter, lint_base_of_files, result_in};
 
 /// List, download, inspect, combine and remove adapters.
 #[derive(Debug, Args)]
@@ -65,13 +65,16 @@ impl Adapters {
             Action::Combine(combine) => combine.run(context).await,
             Action::Remove(remove) => remove.files(context).await,
             Action::Show { what } => {
-                let folder = Path::new(&what);
                 // With a prefix, the weights are downloaded and checked too.
                 let card = match result_in(Path::new(""), &what)? {
                     Some(selector) if JobRef::prefixed(&what).is_none() => {
-                        from_fleet(&context.client()?, selector, &context.output).await?
+                        Box::pin(from_fleet(&context.client()?, selector, &context.output)).await?
                     }
-                    _ => from_disk(&fetch_adapter(context, folder).await?)?,
+                    _ => {
+                        let folder = fetch_adapter(context, Path::new(&what)).await?;
+                        let base = Box::pin(lint_base_of_adapter(context, &what, &folder)).await?;
+                        from_disk(&folder, &base)?
+                    }
                 };
                 context.output.show(&card)
             }
@@ -83,8 +86,8 @@ fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {
     AdapterConfig::read(text).map_err(|why| Failure::new("input", format!("{place}: {why}")))
 }
 
-fn lints_of(config: &AdapterConfig, adapts_vision: bool) -> Vec<Lint> {
-    let mut lints = config.lints();
+fn lints_of(config: &AdapterConfig, base: &LintBase, adapts_vision: bool) -> Vec<Lint> {
+    let mut lints = config.lints(base);
     if adapts_vision {
         let message = "LoRA in the vision tower or its projector may be left out without an error; \
                        merge it into its base and serve that";
@@ -95,7 +98,7 @@ fn lints_of(config: &AdapterConfig, adapts_vision: bool) -> Vec<Lint> {
     lints
 }
 
-fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
+fn from_disk(folder: &Path, base: &LintBase) -> Result<AdapterCard, Failure> {
     let path = folder.join(CONFIG);
     let text = std::fs::read_to_string(&path).map_err(|error| {
         if error.kind() == std::io::ErrorKind::NotFound && folder.join("config.json").is_file() {
@@ -112,7 +115,8 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     let checked = loaded.and_then(|adapter| {
         adapter.vocabulary()?;
         let layers = adapter.towers().layers(adapter.config())?;
-        let lints = lints_of(adapter.config(), layers.keys().any(|module| names_vision(module)));
+        let lints =
+            lints_of(adapter.config(), base, layers.keys().any(|module| names_vision(module)));
         Ok((adapter.config().clone(), lints))
     });
     let (config, lints) = match checked {
@@ -156,9 +160,10 @@ async fn from_fleet(
     // Fleetune saves an expression with the full names if an adapter has layers in a tower.
     let adapts_vision =
         matches!(&config.target_modules, TargetModules::Word(it) if names_vision(it));
+    let base = lint_base_of_files(client, &base_files(job)).await?;
     Ok(AdapterCard {
         title: format!("job {id} {}", sanitize_line(&job.name)),
-        lints: lints_of(&config, adapts_vision),
+        lints: lints_of(&config, &base, adapts_vision),
         config,
         bytes: artifact.bytes(),
         lineage: job.lineage.clone(),
@@ -179,7 +184,7 @@ mod tests {
         }
         let config = AdapterConfig::default();
         let count = |adapts_vision| {
-            lints_of(&config, adapts_vision)
+            lints_of(&config, &LintBase::Gguf, adapts_vision)
                 .iter()
                 .filter(|it| it.message.contains("vision tower"))
                 .count()

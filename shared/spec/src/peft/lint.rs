@@ -3,7 +3,9 @@
 use serde::Serialize;
 
 use super::copies::is_classifier;
-use super::{AdapterConfig, AdapterTargets, ModuleKind, TargetError};
+use super::vllm::{self, MERGE};
+use super::{AdapterConfig, AdapterTargets, LintBase, ModuleKind, TargetError};
+use crate::model_spec::packed::PackedLayout;
 use crate::recipe::{LoraBias, PeftType};
 
 /// Limitation of a program with an adapter, or an option that it needs.
@@ -41,24 +43,22 @@ impl Reader {
     /// All programs.
     pub const ALL: [Self; 3] = [Self::Peft, Self::Vllm, Self::LlamaCpp];
 
-    /// Returns the name of the program.
+    /// Returns the name of the program, with the release whose rules the lints have.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Peft => "PEFT",
-            Self::Vllm => "vLLM",
+            Self::Peft => "PEFT 0.22",
+            Self::Vllm => "vLLM 0.36",
             Self::LlamaCpp => "llama.cpp",
         }
     }
 }
 
-/// Values allowed for vLLM's `--max-lora-rank`. The second one is the default.
-const VLLM_RANKS: [usize; 9] = [8, 16, 32, 64, 128, 256, 320, 512, usize::MAX];
-
 impl AdapterConfig {
-    /// Returns the limitations of PEFT, vLLM and llama.cpp for an adapter with this configuration.
+    /// Returns the limitations of PEFT, vLLM and llama.cpp for an adapter with this configuration on
+    /// `base`.
     #[must_use]
-    pub fn lints(&self) -> Vec<Lint> {
+    pub fn lints(&self, base: &LintBase) -> Vec<Lint> {
         let mut lints = Vec::new();
         let mut warn = |reader, message: String| lints.push(Lint { reader, message });
         if self.base_model_name_or_path.is_none() {
@@ -77,8 +77,18 @@ impl AdapterConfig {
                 warn(Reader::Peft, why.into());
             }
         }
-        let saved = self.modules_to_save.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
+        if let Some(why) = self.peft_on_packed(base) {
+            warn(Reader::Peft, why.into());
+        }
+        if let Some(why) = vllm::of_base(base) {
+            warn(Reader::Vllm, why);
+        }
         for reader in [Reader::Vllm, Reader::LlamaCpp] {
+            let takes_head = reader == Reader::Vllm && is_classifier(self);
+            let saved = self.modules_to_save.iter().flatten().map(String::as_str);
+            let saved =
+                saved.filter(|name| !(takes_head && ["classifier", "score"].contains(name)));
+            let saved = Vec::from_iter(saved).join(", ");
             let lora = self.peft_type == PeftType::Lora;
             let unserved = [
                 (!lora, "IA³ is not supported".to_owned()),
@@ -94,11 +104,13 @@ impl AdapterConfig {
                 ),
             ];
             for (_, why) in unserved.into_iter().filter(|(is, _)| *is) {
-                warn(reader, format!("{why}; merge it into its base and serve that"));
+                warn(reader, format!("{why}; {MERGE}"));
             }
         }
         if self.peft_type == PeftType::Lora {
-            self.ranks_of_vllm(&mut warn);
+            for why in vllm::of_lora(self, base) {
+                warn(Reader::Vllm, why);
+            }
         }
         match self.adapts_tables() {
             Ok(false) => {}
@@ -118,35 +130,116 @@ impl AdapterConfig {
             || targets.matches("lm_head", ModuleKind::Head)?)
     }
 
-    fn ranks_of_vllm(&self, warn: &mut impl FnMut(Reader, String)) {
-        let rank = self.rank_pattern.values().copied().chain([self.r]).max().unwrap_or(self.r);
-        let fits = VLLM_RANKS.into_iter().find(|max| rank <= *max).unwrap_or(usize::MAX);
-        if fits == usize::MAX {
-            let why = format!(
-                "rank {rank} is more than the 512 it can take; combine it by svd to a lower one"
-            );
-            warn(Reader::Vllm, why);
-        } else if rank > VLLM_RANKS[1] {
-            warn(
-                Reader::Vllm,
-                format!("rank {rank}: start it with --max-lora-rank {fits}, the default is 16"),
+    /// Returns PEFT's limitation on a base of 4-bit integers, as of transformers 5.27.
+    fn peft_on_packed(&self, base: &LintBase) -> Option<&'static str> {
+        let (model, packed) = (base.model()?, base.packed()?);
+        let has_experts = model.features.experts.is_some();
+        if packed.layout == PackedLayout::CompressedTensors {
+            return (has_experts && packed.is_asymmetric()).then_some(
+                "transformers does not load the base, whose experts have zero points; merge it into \
+                 its base",
             );
         }
-        if !self.rank_pattern.is_empty() || !self.alpha_pattern.is_empty() {
-            let why = "rank_pattern and alpha_pattern are ignored, so some modules get a wrong factor; merge it into \
-                       its base and serve that";
-            warn(Reader::Vllm, why.into());
+        if vllm::adapts_experts(self) {
+            return Some(
+                "LoRA is not applied to the experts of AWQ or GPTQ; merge it into its base, or train \
+                 only attention",
+            );
         }
+        (has_experts || (base.is_gptq() && model.model_type == "qwen3_5_text")).then_some(
+            "`from_pretrained` does not load all weights of the base; give PEFT the `model` of \
+             `GPTQModel.load`",
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::recipe::TargetModules;
 
+    const BOTH_STACKS: [&str; 2] = ["mlp.experts.gate_up_proj", "down_proj"];
+
+    fn base(model_type: &str, quantization: Value) -> LintBase {
+        let mut config = json!({
+            "model_type": "llama", "hidden_size": 128, "intermediate_size": 128,
+            "num_hidden_layers": 1, "num_attention_heads": 4, "vocab_size": 512,
+            "max_position_embeddings": 64, "rms_norm_eps": 1e-5,
+        });
+        config["quantization_config"] = quantization;
+        let mut base = LintBase::from_hf_config(&config.to_string()).unwrap();
+        if let LintBase::Folder { model, .. } = &mut base {
+            model_type.clone_into(&mut model.model_type);
+        }
+        base
+    }
+
+    fn messages_on(config: &AdapterConfig, base: &LintBase) -> Vec<String> {
+        let line = |it: Lint| format!("{}: {}", json!(it.reader).as_str().unwrap(), it.message);
+        config.lints(base).into_iter().map(line).collect()
+    }
+
     fn messages(config: &AdapterConfig) -> Vec<String> {
-        config.lints().into_iter().map(|l| format!("{}: {}", l.reader.name(), l.message)).collect()
+        messages_on(config, &base("llama", Value::Null))
+    }
+
+    /// Asserts that an adapter with these `target_parameters` has one message for each of `parts`.
+    fn assert_lints(parameters: &[&str], base: &LintBase, parts: &[&str]) {
+        let config = AdapterConfig {
+            base_model_name_or_path: Some("base".into()),
+            target_modules: TargetModules::Names(vec!["q_proj".into()]),
+            target_parameters: Some(parameters.iter().map(|it| (*it).to_owned()).collect()),
+            ..AdapterConfig::default()
+        };
+        let found = messages_on(&config, base);
+        assert_eq!(found.len(), parts.len(), "{found:?}");
+        assert!(found.iter().zip(parts).all(|(it, part)| it.contains(part)), "{found:?}");
+    }
+
+    #[test]
+    fn vllm_has_rules_for_each_family() {
+        let family = |model_type: &str| base(model_type, Value::Null);
+        assert_lints(&[], &family("gpt2"), &["vLLM: it has no LoRA for GPT-2"]);
+        assert_lints(&[], &family("qwen4_text"), &["vLLM: it has no implementation"]);
+        assert_lints(&[], &family("qwen3_moe"), &[]);
+        assert_lints(&BOTH_STACKS, &family("gpt_oss"), &[]);
+        for needs_options in ["qwen3_moe", "lfm2_moe", "granitemoehybrid", "qwen3_5_moe_text"] {
+            let options = ["--enable-mixed-moe-lora-format"];
+            assert_lints(&BOTH_STACKS, &family(needs_options), &options);
+        }
+        let in_two_blocks = ["layers.0.mlp.experts.gate_up_proj", "layers.1.mlp.experts.down_proj"];
+        for stacks in [&BOTH_STACKS[..1], &BOTH_STACKS[1..], &in_two_blocks[..]] {
+            assert_lints(stacks, &family("gpt_oss"), &["vLLM: it needs LoRA on both"]);
+        }
+        assert_lints(&["mixer.gate.weight"], &family("nemotron_h"), &["of Nemotron-H"]);
+    }
+
+    #[test]
+    fn the_format_of_the_base_decides_too() {
+        let gptq = |mut keys: Value| {
+            keys["quant_method"] = json!("gptq");
+            base("llama", keys)
+        };
+        for (keys, setting) in [
+            (json!({"sym": false}), "`sym: false`"),
+            (json!({"dynamic": {".*q_proj": {"sym": false}}}), "`sym: false`"),
+            (json!({"desc_act": true, "static_groups": true}), "`desc_act: true`"),
+        ] {
+            let refused = gptq(keys);
+            assert_lints(&[], &refused, &[setting]);
+            assert!(refused.vllm_note().unwrap().contains(setting));
+        }
+        let awq = base("gpt_oss", json!({"quant_method": "awq"}));
+        for taken in [&gptq(json!({})), &gptq(json!({"desc_act": true, "group_size": -1})), &awq] {
+            assert_lints(&[], taken, &[]);
+            assert_eq!(taken.vllm_note(), None);
+        }
+        assert_lints(&BOTH_STACKS, &awq, &["PEFT: LoRA is not applied to the experts"]);
+        assert_lints(&[], &base("llama", json!({"load_in_4bit": true})), &["bitsandbytes"]);
+        assert_lints(&[], &LintBase::Gguf, &["vLLM: the base is in GGUF"]);
+        assert_lints(&[], &LintBase::Unknown("gone".into()), &["were not checked: gone"]);
     }
 
     #[test]
@@ -181,9 +274,11 @@ mod tests {
             &["vLLM: IA³", "llama.cpp: IA³"],
         );
         let pattern = [("q_proj".to_owned(), 64)].into();
+        check(AdapterConfig { rank_pattern: pattern, ..with() }, &["vLLM: rank 64: start"]);
+        let (task_type, head) = (Some("SEQ_CLS".into()), Some(vec!["score".into()]));
         check(
-            AdapterConfig { rank_pattern: pattern, ..with() },
-            &["vLLM: rank 64: start", "vLLM: rank_pattern"],
+            AdapterConfig { task_type, modules_to_save: head, ..with() },
+            &["llama.cpp: modules_to_save (score)", "vLLM: start it with --convert classify"],
         );
         check(
             AdapterConfig { base_model_name_or_path: None, ..with() },

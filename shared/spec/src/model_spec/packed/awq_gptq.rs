@@ -50,6 +50,8 @@ fn read(
     let in_meta = keys.object.get("meta").is_some_and(|meta| meta["static_groups"] == true);
     let has_static_groups = in_meta || keys.is_set("static_groups")?;
     let default = scheme_of(keys, scheme, has_static_groups)?;
+    let is_ordered = keys.is_set("desc_act")?;
+    let mut has_ordered_groups = is_ordered && default.group.is_some();
     let (mut excluded, mut named) = (excluded_by_lists(keys)?, Vec::new());
     let dynamic = keys.nested(DYNAMIC, "quantization_config.dynamic.")?;
     for (pattern, overrides) in dynamic.into_iter().flat_map(|it| it.object) {
@@ -59,12 +61,14 @@ fn read(
             let own = Keys { object, path: "quantization_config.dynamic.*." };
             let symmetric = own.flag("sym")?.unwrap_or(default.symmetric);
             let scheme = scheme_of(own, Int4Scheme { symmetric, ..default }, has_static_groups)?;
+            has_ordered_groups |=
+                own.flag("desc_act")?.unwrap_or(is_ordered) && scheme.group.is_some();
             let mut names = ModuleNames::default();
             names.add_pattern(keys, DYNAMIC, pattern.strip_prefix("+:").unwrap_or(pattern))?;
             named.push((names, Scheme::Int4(scheme)));
         }
     }
-    Ok(PackedConfig { layout, excluded, named, default: Scheme::Int4(default) })
+    Ok(PackedConfig { layout, excluded, named, default: Scheme::Int4(default), has_ordered_groups })
 }
 
 /// Returns `scheme` with the group size of `keys`.

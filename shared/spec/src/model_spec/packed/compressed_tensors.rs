@@ -25,6 +25,7 @@ pub(super) fn read(keys: Keys<'_>) -> Result<PackedConfig, ModelSpecError> {
         excluded: module_names(keys, "ignore")?,
         named: Vec::new(),
         default: Scheme::Floats,
+        has_ordered_groups: false,
     };
     let groups = keys.required(GROUPS, "an object of objects", |value| {
         value.as_object()?.values().map(|it| it.as_object().cloned()).collect::<Option<Vec<_>>>()

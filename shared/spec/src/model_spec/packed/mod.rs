@@ -70,6 +70,8 @@ pub struct PackedConfig {
     named: Vec<(ModuleNames, Scheme)>,
     /// Scheme of all other linear layers.
     default: Scheme,
+    /// Whether a layer with groups has `desc_act`. Its groups are then static.
+    pub(crate) has_ordered_groups: bool,
 }
 
 impl PackedConfig {
@@ -107,6 +109,12 @@ impl PackedConfig {
     pub fn fp8_block(&self, module: &str) -> Result<Option<[usize; 2]>, ModelSpecError> {
         let block = |it| if let Scheme::Fp8(block) = it { Some(block) } else { None };
         Ok(self.likeliest(module, block)?.flatten())
+    }
+
+    /// Returns whether some layers have 4-bit integers with zero points of their own.
+    pub(crate) fn is_asymmetric(&self) -> bool {
+        let mut schemes = self.named.iter().map(|it| it.1).chain([self.default]);
+        schemes.any(|it| matches!(it, Scheme::Int4(Int4Scheme { symmetric: false, .. })))
     }
 
     /// Returns the scheme of `module` if `select` accepts it, and else the first accepted scheme. Files may
