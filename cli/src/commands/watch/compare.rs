@@ -42,8 +42,8 @@ use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitiz
 /// and `CPU` says that a CPU stood in.
 ///
 /// The recipe keys that differ follow, with `–` for one that is not set, and then every `eval_*`
-/// metric, the scores of `eval --fleet` and the last `train_loss`. A narrow terminal omits columns,
-/// and says which.
+/// score, the scores of `eval --fleet` and the last `train_loss`. Metrics that only describe a run,
+/// such as lengths, are in `--csv` and JSON. A narrow terminal omits columns, and says which.
 ///
 /// An absent key equals its default. Models, adapters and data are compared by content, so a copy
 /// is no difference and an edited file appears as `rows.jsonl#3f2a1c`. `name`, `priority`, `notify`
