@@ -177,7 +177,7 @@ impl Search<'_> {
         let is_excluded =
             |it: &&GpuAnswer| matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Rewards));
         let Some(largest) = smallest.answers.iter().rfind(is_excluded) else { return Ok(None) };
-        let sentence = summary::exclusion(largest, self.target);
+        let sentence = summary::exclusion(largest, &smallest.answers, self.target);
         Ok(if self.with_host_memory(smallest)?.is_some() { None } else { sentence })
     }
 

@@ -43,7 +43,8 @@ pub(super) fn describe(
         format!("{} needs {need}, {basis}.", method_name(recipe)),
         format!("It {verb} {place}."),
     ];
-    let remark = |it| exclusion(it, target).or_else(|| host_use(model, recipe, it, target));
+    let remark =
+        |it| exclusion(it, answers, target).or_else(|| host_use(model, recipe, it, target));
     for line in answers.iter().filter_map(remark) {
         if !lines.contains(&line) {
             lines.push(line);
@@ -53,10 +54,16 @@ pub(super) fn describe(
     lines.join("\n")
 }
 
-/// Returns a sentence about a GPU that is left out for another reason than its size.
-pub(super) fn exclusion(answer: &GpuAnswer, target: &Target) -> Option<String> {
-    let reason = sanitize_line(answer.reason.as_ref()?);
-    Some(format!("The agent of {} {reason}.", target.title(&answer.gpu)))
+/// Returns a sentence about a GPU that is left out for another reason than its size. If `all` have several
+/// GPUs with its title, it says for how many of them that holds.
+pub(super) fn exclusion(answer: &GpuAnswer, all: &[GpuAnswer], target: &Target) -> Option<String> {
+    let (reason, title) = (sanitize_line(answer.reason.as_ref()?), target.title(&answer.gpu));
+    let alike = Vec::from_iter(all.iter().filter(|it| target.title(&it.gpu) == title));
+    let excluded = alike.iter().filter(|it| it.reason == answer.reason).count();
+    Some(match alike.len() {
+        1 => format!("The agent of {title} {reason}."),
+        gpus => format!("On {excluded} of the {gpus} GPUs of type {title}, the agent {reason}."),
+    })
 }
 
 /// Returns a sentence about a GPU on which the job offloads or streams.

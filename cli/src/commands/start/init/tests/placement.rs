@@ -147,6 +147,15 @@ fn a_label_or_a_permission_that_no_agent_has_yet_is_named() {
     }
 }
 
+#[test]
+fn equal_gpus_are_counted_where_the_agent_of_one_is_left_out() {
+    let mut offers = [agent("RTX 3080", 32), agent("RTX 3080", 32)];
+    offers[0].labels.extend(["large".to_owned()]);
+    let text = written_on(&model("llama-3.2-1b"), fleet_of(offers), 512, &["labels=[large]"]);
+    let text = text.unwrap();
+    assert!(text.contains("On 1 of the 2 GPUs of type RTX 3080"), "{text}");
+}
+
 /// Returns the names of the GPUs on which a dry run would start a recipe.
 fn takers_in_dry_run(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
     let (mut state, liveness) = state_of(offers.iter().cloned());
