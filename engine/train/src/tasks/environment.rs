@@ -2,6 +2,7 @@
 //! rewards in training, and otherwise a scorer.
 
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::HasTools;
 
 use super::item::Scoring;
 use super::options::EvalOptions;
@@ -25,6 +26,10 @@ impl EvalOptions {
             !self.scoring_as(role).is_empty()
                 || (has_environment(self) && role == self.role_of_environment())
         };
-        Scoring { has_rewards: has(ScorerRole::Reward), has_scorers: has(ScorerRole::Metric) }
+        Scoring {
+            has_rewards: has(ScorerRole::Reward),
+            has_scorers: has(ScorerRole::Metric),
+            loss_needs_calls: self.tools().is_some() && self.defaults().tool_loss_needs_calls,
+        }
     }
 }

@@ -87,6 +87,8 @@ impl Expected {
 pub(super) struct Scoring {
     pub(super) has_rewards: bool,
     pub(super) has_scorers: bool,
+    /// Whether the model has tools, so that the loss of a graded row counts only with its calls.
+    pub(super) loss_needs_calls: bool,
 }
 
 /// Row of an evaluation file.
@@ -150,7 +152,7 @@ pub(super) struct Item {
 impl Item {
     /// Reads a row.
     pub(super) fn read(reader: &RowReader, row: &Row, scoring: Scoring) -> Result<Self, String> {
-        let Scoring { has_rewards, has_scorers } = scoring;
+        let Scoring { has_rewards, has_scorers, loss_needs_calls } = scoring;
         let task = reader.read_task(row)?;
         let prompt_id = PromptIds::of_row(reader, row, &task);
         let (asked, grades) = match task {
@@ -198,10 +200,16 @@ impl Item {
             prompt_id,
             ..Self::default()
         };
+        let is_graded = grades.is_some() || has_rewards;
         match grades.map_or(Ok(()), |grades| item.grade(&grades, scoring)) {
             // Rewards give these columns their own meaning, such as a list of answers.
             Err(_) if has_rewards => item.expected = None,
             graded => graded?,
+        }
+        // The loss of a bare answer rises as a model learns to call a tool first.
+        let has_bare_loss = item.question.is_some() && item.has_loss() && !item.has_tool_turns();
+        if loss_needs_calls && is_graded && has_bare_loss {
+            item.texts = None;
         }
         if item.texts.is_none() && item.question.is_none() {
             return Err("the row has no question as text or messages".into());
@@ -409,7 +417,7 @@ impl Item {
 
     /// Applies the cells that grade its question.
     fn grade(&mut self, grades: &Grades, scoring: Scoring) -> Result<(), String> {
-        let Scoring { has_rewards, has_scorers } = scoring;
+        let Scoring { has_rewards, has_scorers, .. } = scoring;
         let text = |name| grades.cells.get(name).map(|cell| as_text(cell, name)).transpose();
         if !grades.is_as_trained {
             self.texts = None;

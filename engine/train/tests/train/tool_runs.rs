@@ -497,3 +497,17 @@ fn the_loss_of_rows_without_calls_gets_a_note() {
     assert!(!has_note(json!({"messages": whole["messages"]})));
     assert!(!has_note(json!({"question": "Find fig.", "answer": "32"})));
 }
+
+#[test]
+fn a_graded_question_has_no_loss_of_its_bare_answer_if_the_model_has_tools() {
+    let run = scenario(&[json!({"question": "Find fig.", "answer": "32"})], &json!({}));
+    let layout =
+        json!({"prompt_template": "{{ question }}", "completion_template": "{{ answer }}"});
+    let measured = |tools: Option<Toolbox>| {
+        let options = serde_json::from_value(json!({"prompting": layout})).unwrap();
+        let (scores, _) = evaluated_with(&run, tools, options);
+        ["exact_match", "loss", "perplexity"].map(|name| scores.get(name).is_some())
+    };
+    assert_eq!(measured(None), [true, true, true]);
+    assert_eq!(measured(Some(lookup())), [true, false, false]);
+}

@@ -29,6 +29,8 @@ pub struct EvalDefaults {
     pub refuses_decimal_commas: bool,
     /// Whether expected answers that the empty line after few-shot examples would cut are refused.
     pub refuses_stopped_answers: bool,
+    /// Whether, in a run with tools, a graded row without calls has no loss.
+    pub tool_loss_needs_calls: bool,
 }
 
 impl EvalDefaults {
@@ -46,6 +48,7 @@ impl EvalDefaults {
             refuses_stray_text: edition.default_since(2, true, false),
             refuses_decimal_commas: edition.default_since(2, true, false),
             refuses_stopped_answers: edition.default_since(2, true, false),
+            tool_loss_needs_calls: edition.default_since(2, true, false),
         }
     }
 
