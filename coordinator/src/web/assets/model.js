@@ -77,7 +77,12 @@ function usage({ name, aliases, versions }) {
     ["With OpenAI's client, after `fleetune env`", `client.chat.completions.create(model="${reference}", messages=…)`],
     [
       "With Hugging Face's libraries",
-      `snapshot_download("models/${name}", revision="${revision}", endpoint="${location.origin}", token=…)`,
+      // With an alias, `snapshot_download` would return its cached version after any error.
+      [
+        `hub = {"endpoint": "${location.origin}", "token": …}`,
+        `commit = HfApi(**hub).model_info("models/${name}", revision="${revision}").sha`,
+        `snapshot_download("models/${name}", revision=commit, **hub)`,
+      ].join("\n"),
     ],
   ];
   return examples.map(([title, code]) => html`<h3>${prose(title)}</h3><pre class="recipe wrap">${code}</pre>`);
