@@ -11,6 +11,7 @@ const PLAIN: &str = "plain_prompts";
 /// Key by which a merge or an export keeps [`SavedPrompting::is_guess`].
 const GUESSED: &str = "plain_prompts_guessed";
 const TEXT_TOKENS: &str = "text_tokens";
+const TOOLS: &str = "tools";
 /// Keys that 0.4.0 did not write.
 const LATER_KEYS: [&str; 4] = ["classes", "class_names", "list_answers", "shorten_prompts_to"];
 
@@ -23,6 +24,9 @@ pub struct SavedPrompting {
     pub is_guess: bool,
     /// Special tokens that the model has learned as part of a text. Up to 0.5.0 there were none.
     pub text_tokens: Vec<String>,
+    /// Schemas of the tools that its training offered. The list is empty if only rows had tools, and
+    /// absent if nothing had any. Up to 0.8.0 it was always absent.
+    pub tools: Option<Vec<Value>>,
 }
 
 impl SavedPrompting {
@@ -36,7 +40,14 @@ impl SavedPrompting {
         let is_guess = saved[PLAIN] == true && saved[GUESSED] == true;
         let listed: Option<Vec<String>> = serde_json::from_value(saved[TEXT_TOKENS].clone())?;
         let text_tokens = listed.unwrap_or_default();
-        Ok(Self { keys: serde_json::from_value(saved)?, is_guess, text_tokens })
+        let tools = serde_json::from_value(saved[TOOLS].clone())?;
+        Ok(Self { keys: serde_json::from_value(saved)?, is_guess, text_tokens, tools })
+    }
+
+    /// Returns the schemas of the tools that its training offered.
+    #[must_use]
+    pub fn tool_schemas(&self) -> &[Value] {
+        self.tools.as_deref().unwrap_or_default()
     }
 
     /// Adds the keys that the file of an earlier release lacks. Returns whether it lacked any.
@@ -65,6 +76,9 @@ impl SavedPrompting {
         if !self.text_tokens.is_empty() {
             saved[TEXT_TOKENS] = json!(self.text_tokens);
         }
+        if let Some(tools) = &self.tools {
+            saved[TOOLS] = json!(tools);
+        }
         saved
     }
 
@@ -80,6 +94,7 @@ impl SavedPrompting {
     pub fn over(mut self, earlier: &Self) -> Self {
         self.inherit_text_tokens(earlier);
         let is_guess = self.is_guess || (self.keys.style.is_none() && earlier.is_guess);
-        Self { keys: self.keys.over(&earlier.keys), is_guess, text_tokens: self.text_tokens }
+        let tools = self.tools.or_else(|| earlier.tools.clone());
+        Self { keys: self.keys.over(&earlier.keys), is_guess, text_tokens: self.text_tokens, tools }
     }
 }

@@ -102,7 +102,12 @@ fn format_warning(folder: &Path, base: &Path) -> Result<Option<String>> {
         true => format!("start llama.cpp with `--chat-template-file {}`", template.display()),
         false => "merge it into its base and export that".to_owned(),
     };
-    Ok(own.difference(&of_base).map(|part| {
+    // The saved template writes the tools of rows, which that of the base may drop.
+    let (portable, portable_base) = (own.portable_tokenizer()?, of_base.portable_tokenizer()?);
+    let [source, base_source] =
+        [&portable, &portable_base].map(|it| it.chat_template().map(|(source, _)| source));
+    let part = own.difference(&of_base).or((source != base_source).then_some("chat template"));
+    Ok(part.map(|part| {
         format!("the adapter was trained with another {part} than its base's; {remedy}")
     }))
 }

@@ -38,7 +38,7 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
     let spec = files.spec();
     limits::check(model, spec)?;
     let format = ModelFormat::resolve(model, None, None)?;
-    let tokenizer = format.portable_tokenizer();
+    let tokenizer = format.portable_tokenizer()?;
     tokenizer.check_fits(spec)?;
     let mut json = tokenizer.to_json()?;
     // llama.cpp leaves special tokens out of its answers.

@@ -62,6 +62,8 @@ pub(crate) struct Note {
     pub(crate) taught: Taught,
     /// Whether there are both conversations and prompts in plain text.
     pub(crate) is_mixed: bool,
+    /// Whether any conversation has tools.
+    pub(crate) has_tools: bool,
     pub(crate) left_out: LeftOut,
     pub(crate) unmasked: UnmaskedRows,
     pub(crate) unread: Unread,
@@ -339,7 +341,7 @@ fn tokenise(
         has_lists: parser.has_list_answers,
         only_answer: if settings.rows_max == Some(read) { parser.classes.only() } else { None },
     };
-    let is_mixed = parser.styles().are_mixed();
+    let (is_mixed, has_tools) = (parser.styles().are_mixed(), parser.styles().has_tools);
     let (style, columns) = (parser.styles().style(), parser.kept_columns);
     unused.extend(empty.rows);
     unused.sort_unstable();
@@ -353,6 +355,7 @@ fn tokenise(
         expected,
         style,
         is_mixed,
+        has_tools,
         taught,
         left_out,
         unmasked,

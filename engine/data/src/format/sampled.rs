@@ -100,6 +100,7 @@ impl Parser {
             Form::Plain | Form::Alpaca => Question::Literal(text(&columns, "prompt")?.to_owned()),
         };
         self.shaper.styles.count(form.style());
+        self.shaper.styles.has_tools |= matches!(&question, Question::Chat(it) if it.has_tools());
         self.note_other_prompt(&question);
         let mut uses =
             Uses { is_unasked: false, example: None, prompt: None, answer: None, by_layout: true };

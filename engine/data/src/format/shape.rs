@@ -42,6 +42,8 @@ pub(crate) struct Styles {
     restyled: u64,
     /// Texts of pairs that have no prompt to make one of.
     unstyled: u64,
+    /// Whether any conversation has tools.
+    pub(crate) has_tools: bool,
 }
 
 impl Styles {
@@ -212,6 +214,7 @@ impl Shaper {
         };
         conversation.has_tool_loop = self.tools.is_some();
         offer_tools(conversation, self.tools.as_deref().unwrap_or_default());
+        self.styles.has_tools |= conversation.has_tools();
         let texts = single_turn(conversation, answers).filter(|_| style != PromptStyle::Chat);
         let Some((question, answer)) = texts else {
             self.styles.chat += 1;

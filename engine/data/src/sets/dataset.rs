@@ -58,6 +58,8 @@ pub struct Dataset {
     style: Option<PromptStyle>,
     /// Whether there are both conversations and prompts in plain text.
     pub(super) is_mixed: bool,
+    /// Whether any conversation of the loaded files has tools.
+    pub has_tools: bool,
     pub(super) taught: Arc<Taught>,
     pub(super) origin: Arc<Origin>,
     /// Rows of the loaded files that are trained on whole.
@@ -243,6 +245,7 @@ impl Dataset {
             style: None,
             taught: Arc::default(),
             is_mixed: false,
+            has_tools: false,
             origin: Arc::default(),
             unmasked: Arc::default(),
             unread: Arc::default(),
@@ -265,6 +268,7 @@ impl Dataset {
             expected,
             style,
             is_mixed,
+            has_tools,
             taught,
             left_out,
             unmasked,
@@ -304,6 +308,7 @@ impl Dataset {
             style,
             taught: Arc::new(taught),
             is_mixed,
+            has_tools,
             origin: Arc::new(origin),
             unmasked: Arc::new(unmasked),
             unread: Arc::new(unread),

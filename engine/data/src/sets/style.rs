@@ -19,6 +19,12 @@ pub fn style_of_prompts(prompts: &Prompts) -> Prompting {
     style_of_rows(&prompts.rows)
 }
 
+/// Returns whether any of these prompts has tools.
+#[must_use]
+pub fn prompts_have_tools(prompts: &Prompts) -> bool {
+    prompts.rows.has_tools
+}
+
 /// Returns a notice if rows that ask in the style `found` do not continue the earlier stage, or
 /// do not follow `prompt_style`.
 pub(super) fn notice(recipe: &Recipe, format: &ModelFormat, found: PromptStyle) -> Option<Notice> {

@@ -29,6 +29,7 @@ mod replies;
 mod reserved;
 mod row_images;
 mod saved;
+mod saved_tools;
 mod scored;
 mod sets;
 mod shortening;

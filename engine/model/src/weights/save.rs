@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_data::Tokenizer;
+use fleetune_data::{ModelFormat, Tokenizer};
 use fleetune_spec::ModelSpec;
 use safetensors::tensor::Dtype;
 use serde_json::{Map, Value};
@@ -65,7 +65,7 @@ fn save_for(
         Layout::Gguf(file) => {
             // A missing tokenizer must not prevent saving the weights.
             match Tokenizer::load(&file) {
-                Ok(tokenizer) => tokenizer.save(dir)?,
+                Ok(tokenizer) => ModelFormat::from(tokenizer).portable_tokenizer()?.save(dir)?,
                 Err(error) => tracing::warn!("the model is saved without a tokenizer: {error}"),
             }
             let mut config = spec.to_hf_config();

@@ -33,7 +33,7 @@ pub(crate) fn ask_tokenizer(
             json!({"count": ids.len(), "max_model_len": context_tokens, "tokens": ids, "token_strs": texts})
         }
         TokenQuery::Detokenize => json!({"prompt": text_of(&ids, codec)?}),
-        TokenQuery::Info => info(codec, context_tokens),
+        TokenQuery::Info => info(codec, context_tokens)?,
     };
     let text = answer.to_string();
     let bytes = text.capacity() + text.len();
@@ -56,8 +56,8 @@ fn text_of(ids: &[u32], codec: &Codec) -> Result<String, ApiError> {
     tokenizer.decode(ids).map_err(ApiError::internal)
 }
 
-fn info(codec: &Codec, context_tokens: usize) -> Value {
-    let tokenizer = codec.text.format().portable_tokenizer();
+fn info(codec: &Codec, context_tokens: usize) -> Result<Value, ApiError> {
+    let tokenizer = codec.text.format().portable_tokenizer().map_err(ApiError::internal)?;
     let mut info = json!({
         "tokenizer_class": "PreTrainedTokenizerFast",
         "model_max_length": context_tokens,
@@ -68,5 +68,5 @@ fn info(codec: &Codec, context_tokens: usize) -> Value {
         let end = codec.text.stop_ids().first().copied().filter(|_| role == "eos_token");
         info[role] = tokenizer.named(role).or(end).and_then(|id| tokenizer.token(id)).into();
     }
-    info
+    Ok(info)
 }

@@ -6,7 +6,7 @@ use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::sets::images::prompts_have_images;
 use fleetune_data::sets::overlap::{Overlap, RowIds, new_rows, trained_ids};
 use fleetune_data::sets::split::Split;
-use fleetune_data::sets::style::{style_of_prompts, style_of_rows};
+use fleetune_data::sets::style::{prompts_have_tools, style_of_prompts, style_of_rows};
 use fleetune_data::stored::ResultOrder;
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
@@ -212,6 +212,15 @@ impl TrainingData {
             Self::Rows(rows) => style_of_rows(&rows.train),
             Self::Prompts(prompts) => style_of_prompts(&prompts.train),
             Self::Commands => Prompting::default(),
+        }
+    }
+
+    /// Returns whether any conversation of the training data has tools.
+    pub(super) fn has_tools(&self) -> bool {
+        match self {
+            Self::Rows(rows) => rows.train.has_tools,
+            Self::Prompts(prompts) => prompts_have_tools(&prompts.train),
+            Self::Commands => false,
         }
     }
 

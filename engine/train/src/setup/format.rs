@@ -124,6 +124,7 @@ pub(crate) fn with_all_rows(
         let inherited =
             format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
         of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
+        let format = format.map(|it| if data.has_tools() { it.with_tools_of_rows() } else { it });
         Ok((format.map(|format| format.with(of_rows)), data))
     };
     let message =

@@ -43,6 +43,7 @@ mod streaming;
 mod tasks;
 mod text_scores;
 mod text_tokens;
+mod tool_formats;
 mod tool_runs;
 mod weights;
 mod whole_scores;

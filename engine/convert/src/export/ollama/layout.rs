@@ -57,13 +57,14 @@ impl PromptLayout {
     pub(super) fn infer(render: Render<'_>) -> Result<Self, String> {
         let text = render(&CHAT[..3])?;
         let [opening, before_answer, before_question, closing] =
-            around(&text, &CHAT[..3]).ok_or("it changes or drops messages")?;
+            around(&text, CHAT[..3].iter().map(|turn| turn.1))
+                .ok_or("it changes or drops messages")?;
         // A template without system messages refuses or drops them. They then begin the first
         // question.
         let with_system = |count: usize| render(&[&[SYSTEM], &CHAT[..count]].concat());
         let found = with_system(1).ok().filter(|text| text.contains(SYSTEM.1));
         let [before_system, after_system, _] = match &found {
-            Some(text) => around(text, &[SYSTEM, CHAT[0]])
+            Some(text) => around(text, [SYSTEM.1, CHAT[0].1])
                 .ok_or("it puts the system message after the question")?,
             None => [opening.clone(), "\n\n".into(), String::new()],
         };
@@ -128,11 +129,14 @@ impl PromptLayout {
     }
 }
 
-/// Returns the `N` texts before, between and after the `N - 1` messages in `prompt`.
-fn around<const N: usize>(prompt: &str, turns: &[Turn<'_>]) -> Option<[String; N]> {
+/// Returns the `N` texts before, between and after the `N - 1` `parts` in `prompt`.
+pub(super) fn around<'a, const N: usize>(
+    prompt: &str,
+    parts: impl IntoIterator<Item = &'a str>,
+) -> Option<[String; N]> {
     let (mut texts, mut rest) = (Vec::new(), prompt);
-    for (_, message) in turns {
-        let (before, after) = rest.split_once(message)?;
+    for part in parts {
+        let (before, after) = rest.split_once(part)?;
         texts.push(before.to_owned());
         rest = after;
     }

@@ -6,6 +6,7 @@
 //!
 //! Ollama does not run the Jinja template in a GGUF file. It guesses a similar one or uses none.
 
+mod calls;
 mod engine;
 mod layout;
 mod syntax;
@@ -14,12 +15,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::chat::episodes::offer_tools;
 use fleetune_data::{
-    Boundaries, ChatTemplate, Conversation, Message, ModelFormat, Tokenizer, gguf_header,
+    Boundaries, ChatTemplate, Conversation, ModelFormat, Question, Tokenizer, gguf_header,
 };
 use fleetune_model::spec_of;
+use fleetune_shared::recipe::{PromptStyle, Prompting};
 use fleetune_shared::{GgufValue, ModelSpec};
+use serde_json::{Map, Value, json};
 
+use self::calls::CallLayout;
 use self::layout::{PromptLayout, Turn};
 use super::layout::parts;
 use super::model::stored_modules;
@@ -47,6 +52,8 @@ pub struct Modelfile {
     order: ModelfileOrder,
     /// `None` for a model without a chat template.
     layout: Option<PromptLayout>,
+    /// `None` for a model without saved tools.
+    calls: Option<CallLayout>,
     stop_words: Vec<String>,
     /// Token that Ollama puts before every prompt.
     bos: Option<String>,
@@ -65,10 +72,10 @@ impl Modelfile {
         if let Some(why) = engine::refusal(&spec, order.adapter.is_some()) {
             return Err(EngineError::input(format!("{}: {why}", order.model.display())));
         }
-        let warnings = engine::warnings(&spec, order.adapter.is_some());
+        let mut warnings = engine::warnings(&spec, order.adapter.is_some());
         let adapter = order.adapter.as_ref().map(|(folder, _)| folder.as_path());
         let format = ModelFormat::resolve(&order.model, adapter, None)?;
-        let tokenizer = format.portable_tokenizer();
+        let tokenizer = format.tokenizer();
         let mut begin = tokenizer.prefix_ids().to_vec();
         if adapter.is_some() {
             check_base(&order, &spec)?;
@@ -76,7 +83,16 @@ impl Modelfile {
         }
         // A system message has its place only in the chat template.
         let is_chat = !ignores_template(&format) || order.system.is_some();
-        let mut layout = if is_chat { layout_of(&tokenizer)? } else { None };
+        let layouts = if is_chat { layouts_of(&format)? } else { None };
+        let (mut layout, calls) = layouts.unzip();
+        let calls = calls.flatten();
+        if format.knows_tools() && calls.is_none() {
+            warnings.push(
+                "it has saved no tools, so Ollama refuses requests with tools; list them as `tools` \
+                 in prompt_format.json, or use llama.cpp"
+                    .into(),
+            );
+        }
         match (&mut layout, &order.system) {
             (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),
             (None, Some(_)) => {
@@ -88,14 +104,14 @@ impl Modelfile {
             (_, None) => {}
         }
         let mut stop_words = Vec::new();
-        for id in Boundaries::of(&tokenizer, &spec).ends {
+        for id in Boundaries::of(tokenizer, &spec).ends {
             let word = tokenizer.decode(&[id])?;
             if !word.is_empty() && !stop_words.contains(&word) {
                 stop_words.push(word);
             }
         }
         let bos = begin.first().and_then(|id| tokenizer.token(*id));
-        Ok(Self { order, layout, stop_words, bos, warnings })
+        Ok(Self { order, layout, calls, stop_words, bos, warnings })
     }
 
     /// Writes the file, and returns the ways in which Ollama's results differ from those of
@@ -104,7 +120,7 @@ impl Modelfile {
     /// # Errors
     /// If a file cannot be read or written, or if a Modelfile cannot spell a path or a stop word.
     pub fn write(self) -> Result<Vec<String>> {
-        let Self { order, mut layout, stop_words, bos, mut warnings } = self;
+        let Self { order, mut layout, calls, stop_words, bos, mut warnings } = self;
         match (&mut layout, bos) {
             (None, _) => warnings.push(
                 "the model has no chat template or was trained without it, so Ollama passes prompts on unchanged".into(),
@@ -125,7 +141,8 @@ impl Modelfile {
         let from = path_from(folder, &order.model_gguf)?;
         let adapter =
             order.adapter.as_ref().map(|(_, file)| path_from(folder, file)).transpose()?;
-        let text = syntax::modelfile(&from, adapter.as_deref(), layout.as_ref(), &stop_words);
+        let layouts = layout.as_ref().map(|layout| (layout, calls.as_ref()));
+        let text = syntax::modelfile(&from, adapter.as_deref(), layouts, &stop_words);
         let text =
             text.map_err(|why| EngineError::input(format!("{}: {why}", order.out.display())))?;
         fs::write(&order.out, text).map_err(io)?;
@@ -170,13 +187,29 @@ fn check_base(order: &ModelfileOrder, spec: &ModelSpec) -> Result<()> {
     )))
 }
 
-fn layout_of(tokenizer: &Tokenizer) -> Result<Option<PromptLayout>> {
+/// Returns the layouts of the trained prompts. The schemas of saved tools are a part of their fixed texts,
+/// because Ollama would write those of a request in another way.
+fn layouts_of(format: &ModelFormat) -> Result<Option<(PromptLayout, Option<CallLayout>)>> {
+    let (tokenizer, schemas) = (format.tokenizer(), format.tool_schemas());
     let Some(template) = ChatTemplate::of(tokenizer)? else { return Ok(None) };
-    let render = |turns: &[Turn<'_>]| {
-        let messages = turns.iter().map(|(role, text)| Message::new(*role, *text));
-        template.prompt_text(&Conversation::new(messages.collect())?).map_err(|e| e.to_string())
+    let prompting = Prompting { style: Some(PromptStyle::Chat), ..format.prompting().clone() };
+    let render = |messages: &[Value]| -> Result<String, String> {
+        let mut conversation = Conversation::read(messages, &[], Map::new())?;
+        offer_tools(&mut conversation, schemas);
+        match Question::Chat(conversation).shaped(&prompting, true) {
+            Question::Chat(chat) => template.prompt_text(&chat).map_err(|e| e.to_string()),
+            Question::Text(text) | Question::Literal(text) => Ok(text),
+        }
     };
-    PromptLayout::infer(&render).map(Some).map_err(|why| {
+    let of_turns = |turns: &[Turn<'_>]| {
+        let message = |(role, text): &Turn<'_>| json!({"role": role.name(), "content": text});
+        render(&Vec::from_iter(turns.iter().map(message)))
+    };
+    let layouts = PromptLayout::infer(&of_turns).and_then(|layout| {
+        let calls = (!schemas.is_empty()).then(|| CallLayout::infer(&render, &layout, schemas));
+        Ok((layout, calls.transpose()?))
+    });
+    layouts.map(Some).map_err(|why| {
         let file = tokenizer.chat_template().map_or(tokenizer.path(), |(_, file)| file);
         EngineError::input(format!(
             "{}: the chat template cannot be translated for Ollama: {why}; export without a Modelfile, and write one \
@@ -196,4 +229,43 @@ fn path_from(folder: &Path, file: &Path) -> Result<String> {
     path.into_os_string().into_string().map_err(|_| {
         EngineError::input(format!("{}: the name is not UTF-8; rename the file", file.display()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_test_support::FamilyTemplate;
+
+    use super::*;
+
+    const SCHEMA: &str = include_str!("../../../../../tests/fixtures/tools/schema.json");
+
+    /// Returns the Modelfile of a model with this template that was trained with a tool.
+    fn with_tool(family: &FamilyTemplate) -> Result<String> {
+        let folder = tempfile::tempdir().unwrap();
+        family.write_tokenizer(folder.path());
+        let format = ModelFormat::resolve(folder.path(), None, None).unwrap();
+        let format = format.with_tools(&[serde_json::from_str(SCHEMA).unwrap()]);
+        let (layout, calls) = layouts_of(&format)?.unwrap();
+        Ok(syntax::modelfile("./a.gguf", None, Some((&layout, calls.as_ref())), &[]).unwrap())
+    }
+
+    #[test]
+    fn a_modelfile_has_the_saved_schemas_and_the_notation_of_calls() {
+        let qwen = FamilyTemplate::named("qwen3");
+        let source = "{% for m in messages %}{{ m.role }}: {{ m.content }};{% endfor %}assistant:";
+        for family in [FamilyTemplate { source: source.into(), ..qwen.clone() }, qwen] {
+            let text = with_tool(&family).unwrap();
+            let call = r#"{{- "<tool_call>\n{\"name\": \"" }}"#;
+            let tag = ".ToolCalls }}<tool_call>{{";
+            for part in ["Returns the value of a key.", call, tag, "<tool_response>\\n"] {
+                assert!(text.contains(part), "{part}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn calls_that_ollama_cannot_parse_are_refused() {
+        let refused = with_tool(&FamilyTemplate::like_lfm2()).unwrap_err().to_string();
+        assert!(refused.contains("a notation that Ollama lacks"), "{refused}");
+    }
 }

@@ -3,6 +3,7 @@
 //! A Modelfile has no escapes: `"""` ends a value, and Ollama drops characters that Go cannot
 //! print. Texts of the chat template are therefore written as Go strings, which have escapes.
 
+use super::calls::CallLayout;
 use super::layout::{PromptLayout, SystemPlace};
 
 const QUOTES: &str = r#"""""#;
@@ -14,7 +15,7 @@ const QUOTES: &str = r#"""""#;
 pub(super) fn modelfile(
     from: &str,
     adapter: Option<&str>,
-    layout: Option<&PromptLayout>,
+    layouts: Option<(&PromptLayout, Option<&CallLayout>)>,
     stop_words: &[String],
 ) -> Result<String, String> {
     let line = |command: &str, text: &str| match value(text) {
@@ -25,9 +26,10 @@ pub(super) fn modelfile(
     };
     let mut lines = vec![line("FROM", from)?];
     lines.extend(adapter.map(|path| line("ADAPTER", path)).transpose()?);
-    lines.push(line("TEMPLATE", &layout.map_or_else(|| "{{ .Prompt }}".into(), template))?);
+    let text = layouts.map(|(layout, calls)| template(layout, calls));
+    lines.push(line("TEMPLATE", text.as_deref().unwrap_or("{{ .Prompt }}"))?);
     // The template has the default too, so nothing is lost if `SYSTEM` cannot hold it.
-    let system = layout.and_then(|layout| value(layout.default_system.as_deref()?));
+    let system = layouts.and_then(|(layout, _)| value(layout.default_system.as_deref()?));
     lines.extend(system.map(|value| format!("SYSTEM {value}\n")));
     for word in stop_words {
         lines.push(line("PARAMETER stop", word)?);
@@ -58,7 +60,7 @@ fn string(text: &str) -> String {
 
 /// Returns the Go template of `layout`. Ollama joins all system messages in `.System`. A chat that
 /// ends with an answer is continued.
-fn template(layout: &PromptLayout) -> String {
+fn template(layout: &PromptLayout, calls: Option<&CallLayout>) -> String {
     let [opening, after_system, before_answer, before_question, closing] = [
         &layout.opening,
         &layout.after_system,
@@ -85,13 +87,15 @@ fn template(layout: &PromptLayout) -> String {
     } else {
         "$last := 0\nrange $at, $message := .Messages\nif eq .Role \"user\"\n$last = $at\nend\nend\n"
     };
+    let ToolActions { check, gaps, calls: of_calls, closing: of_results } =
+        calls.map(|calls| ToolActions::of(calls, &before_question)).unwrap_or_default();
     let actions = format!(
-        r#"$system := or .System {default_system}
+        r#"{check}$system := or .System {default_system}
 {first}
 {find_last}$previous := ""
 range $at, $message := .Messages
 if ne .Role "system"
-if eq .Role $previous
+{gaps}if eq .Role $previous
 "\n\n"
 else if eq .Role "assistant"
 {before_answer}
@@ -99,14 +103,92 @@ else if eq $previous "assistant"
 {before_question}
 end
 {last}.Content
-$previous = .Role
+{of_calls}$previous = .Role
 end
 end
-if ne $previous "assistant"
+{of_results}if ne $previous "assistant"
 {closing}
 end"#
     );
-    indented(&actions)
+    // Ollama takes the first text in a condition on `.ToolCalls` for the tag of calls, but no string.
+    let tag =
+        calls.map(|calls| format!("{{{{ if and false .ToolCalls }}}}{}{{{{ end }}}}", calls.tag()));
+    tag.unwrap_or_default() + &indented(&actions)
+}
+
+/// Actions for tools, each at its place in the template.
+#[derive(Default)]
+struct ToolActions {
+    /// Refuses a tool whose schema the prompt lacks. The name of a missing template is the message.
+    check: String,
+    /// First cases of the text before a message, with the `else` of the next case.
+    gaps: String,
+    /// Writes the calls of a message. Ollama itself would write JSON without spaces, and escape `<`.
+    calls: String,
+    /// First case of the text after the last message, with the `else` of the next case.
+    closing: String,
+}
+
+impl ToolActions {
+    /// `before_question` is a string of Go.
+    fn of(layout: &CallLayout, before_question: &str) -> Self {
+        let names = Vec::from_iter(layout.names.iter().map(|name| string(name))).join(" ");
+        let check = format!(
+            r#"range .Tools
+if not (eq .Function.Name {names})
+template "this model takes only the tools of its training" .
+end
+end
+"#
+        );
+        let [before_results, between_results, after_results] =
+            [&layout.before_results, &layout.between_results, &layout.after_results]
+                .map(|text| string(text));
+        let gaps = format!(
+            r#"if and (eq .Role "tool") (eq $previous "tool")
+{between_results}
+else if eq .Role "tool"
+{before_results}
+else if and (eq .Role "user") (eq $previous "tool")
+print {after_results} {before_question}
+else if eq $previous "tool"
+{after_results}
+else "#
+        );
+        let [before_call, after_text, between_calls, before_arguments] = [
+            &layout.before_call,
+            &layout.after_text,
+            &layout.between_calls,
+            &layout.before_arguments,
+        ]
+        .map(|text| string(text));
+        let calls = format!(
+            r#"range $index, $call := .ToolCalls
+if $index
+{between_calls}
+else if $message.Content
+{after_text}
+else
+{before_call}
+end
+print .Function.Name {before_arguments} "{{"
+$comma := ""
+range $name, $value := .Function.Arguments
+printf "%s%q: " $comma $name
+if eq (printf "%T" $value) "string"
+printf "%q" $value
+else
+json $value
+end
+$comma = ", "
+end
+"}}"
+end
+"#
+        );
+        let closing = format!("if eq $previous \"tool\"\n{}\nelse ", string(&layout.closing));
+        Self { check, gaps, calls, closing }
+    }
 }
 
 /// Puts each line into braces that drop the white space before them, and indents blocks.

@@ -18,6 +18,7 @@ use fleetune_spec::vision::{ImageOptions, Vision};
 use serde_json::Value;
 
 pub use self::save::FormatFiles;
+use super::template::ChatTemplate;
 use super::tokenizer::{TEMPLATE_BYTES_MAX, Tokenizer};
 use crate::{Result, file};
 
@@ -26,7 +27,7 @@ use crate::{Result, file};
 pub struct ModelFormat {
     tokenizer: Tokenizer,
     prompting: SavedPrompting,
-    /// Schemas of the tools of a run, which rows without a `tools` column get. They are not saved.
+    /// Schemas of the tools that a run has started, which rows without a `tools` column get.
     tools: Option<Arc<[Value]>>,
 }
 
@@ -145,10 +146,14 @@ impl ModelFormat {
     }
 
     /// Returns the tokenizer for programs that know only chat templates. Its templates set the
-    /// system prompt and the variables themselves.
-    #[must_use]
-    pub fn portable_tokenizer(&self) -> Tokenizer {
-        self.tokenizer.with_defaults(self.prompting())
+    /// system prompt, the variables and the tools themselves, and write calls as training did.
+    ///
+    /// # Errors
+    /// If it was trained with tools, and its template does not compile.
+    pub fn portable_tokenizer(&self) -> Result<Tokenizer> {
+        let template = if self.knows_tools() { ChatTemplate::of(&self.tokenizer)? } else { None };
+        let fitting = template.map(|it| it.fitting_lines()).unwrap_or_default();
+        Ok(self.tokenizer.with_defaults(&self.prompting, &fitting))
     }
 
     /// Names the first part that gives one message other tokens in `other`, such as "chat template".
@@ -162,6 +167,7 @@ impl ModelFormat {
             ("prompt style", own.style.zip(others.style).is_some_and(|(a, b)| a != b)),
             ("system prompt", own.system() != others.system()),
             ("set of template variables", own.chat_template_kwargs != others.chat_template_kwargs),
+            ("set of tools", self.tool_schemas() != other.tool_schemas()),
             (
                 "set of image settings",
                 self.tokenizer.image_format().differs_from(other.tokenizer.image_format()),
@@ -181,10 +187,32 @@ impl ModelFormat {
         self.prompting.to_json()
     }
 
-    /// Returns the format in which a run with the tools of these `schemas` reads its rows.
+    /// Returns the format in which a run with the tools of these `schemas` reads its rows. Its
+    /// result saves them in place of inherited ones.
     #[must_use]
-    pub fn with_tools(self, schemas: &[Value]) -> Self {
+    pub fn with_tools(mut self, schemas: &[Value]) -> Self {
+        self.prompting.tools = Some(schemas.into());
         Self { tools: Some(schemas.into()), ..self }
+    }
+
+    /// Returns the format of a run whose rows list tools, so that its saved template writes them.
+    #[must_use]
+    pub fn with_tools_of_rows(mut self) -> Self {
+        self.prompting.tools.get_or_insert_default();
+        self
+    }
+
+    /// Returns whether any prompt of its training had tools.
+    #[must_use]
+    pub fn knows_tools(&self) -> bool {
+        self.prompting.tools.is_some()
+    }
+
+    /// Returns the schemas of the tools that the model was trained with. Rows get them only through
+    /// [`Self::with_tools`].
+    #[must_use]
+    pub fn tool_schemas(&self) -> &[Value] {
+        self.prompting.tool_schemas()
     }
 
     /// Returns the schemas of [`Self::with_tools`].

@@ -25,7 +25,7 @@ impl ModelFormat {
     /// if these are an adapter's, or if the run had images.
     ///
     /// # Errors
-    /// If a file of the tokenizer cannot be read.
+    /// If a file of the tokenizer cannot be read, and as [`Self::portable_tokenizer`].
     pub fn files(&self, has_added_tokens: bool) -> Result<FormatFiles> {
         let mut files = Vec::new();
         let of_base = self.tokenizer.path().parent().filter(|_| has_added_tokens);
@@ -56,7 +56,7 @@ impl ModelFormat {
         files.push((PROMPTING, Some(format!("{:#}\n", self.prompting.to_json()).into_bytes())));
         let of_images = self.tokenizer.image_format().kept_files()?.into_iter();
         files.extend(of_images.map(|(name, text)| (name, Some(text.into_bytes()))));
-        let portable = self.portable_tokenizer();
+        let portable = self.portable_tokenizer()?;
         let text = |(source, _): (&str, &Path)| source.to_owned();
         let tools = portable.tool_template().map(text);
         Ok(FormatFiles { files, templates: portable.chat_template().map(|it| (text(it), tools)) })

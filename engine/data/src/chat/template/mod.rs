@@ -17,6 +17,7 @@ pub(crate) mod limits;
 mod markup;
 #[cfg(test)]
 mod parity;
+mod portable;
 mod probe;
 pub(crate) mod program;
 mod python;
@@ -183,6 +184,11 @@ impl ChatTemplate {
     #[must_use]
     pub fn writes_calls_as_text(&self) -> bool {
         self.for_tools.as_ref().unwrap_or(&self.renderer).traits.needs_calls_as_text
+    }
+
+    /// Returns lines of Jinja after which other programs write tools, calls and results as [`Self::prompt`] does.
+    pub(crate) fn fitting_lines(&self) -> String {
+        portable::lines(self.for_tools.as_ref().unwrap_or(&self.renderer).traits)
     }
 
     /// Returns the tokens that end some answers in place of [`Self::turn_end`], such as `<|call|>` of gpt-oss.

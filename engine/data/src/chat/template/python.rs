@@ -32,14 +32,21 @@ pub(super) fn tojson(
     let value = limits::bounded(state, value)?;
     let indent: Option<usize> = options.get("indent")?;
     let sort_keys: Option<bool> = options.get("sort_keys")?;
+    let separators: Option<Value> = options.get("separators")?;
+    let separator =
+        |at| Some(separators.as_ref()?.get_item_by_index(at).ok()?.as_str()?.to_owned());
+    let separators = separator(0).zip(separator(1));
     // Accepted because templates pass it. The output is always that of `false`, the default of
     // transformers.
     let _: Option<bool> = options.get("ensure_ascii")?;
     options.assert_all_used()?;
     let json = serde_json::to_value(&value)
         .map_err(|e| Error::new(ErrorKind::BadSerialization, e.to_string()))?;
-    let style =
-        Style { indent: indent.map(|n| n.min(64)), sort_keys: sort_keys.unwrap_or(false), floats };
+    if separators.as_ref().is_some_and(|(item, key)| item.len().max(key.len()) > 8) {
+        return Err(Error::new(ErrorKind::InvalidOperation, "a separator has more than 8 bytes"));
+    }
+    let (indent, sort_keys) = (indent.map(|n| n.min(64)), sort_keys.unwrap_or(false));
+    let style = Style { indent, sort_keys, separators, floats };
     let mut out = String::new();
     style.write(&json, 0, &mut out);
     Ok(out)
@@ -48,7 +55,7 @@ pub(super) fn tojson(
 /// Returns a value as [`tojson`] writes it without options.
 pub(super) fn json(value: &serde_json::Value, floats: Floats) -> String {
     let mut out = String::new();
-    Style { indent: None, sort_keys: false, floats }.write(value, 0, &mut out);
+    Style { indent: None, sort_keys: false, separators: None, floats }.write(value, 0, &mut out);
     out
 }
 
@@ -69,6 +76,8 @@ pub(super) fn quoted(text: &str) -> String {
 struct Style {
     indent: Option<usize>,
     sort_keys: bool,
+    /// Texts after an item and after a key, in place of the usual ones.
+    separators: Option<(String, String)>,
     floats: Floats,
 }
 
@@ -98,17 +107,19 @@ impl Style {
         out: &mut String,
     ) {
         let empty = items.len() == 0;
+        let (comma, colon) = match &self.separators {
+            Some((comma, colon)) => (comma.as_str(), colon.as_str()),
+            None => (if self.indent.is_some() { "," } else { ", " }, ": "),
+        };
         out.push(open);
         for (i, (key, value)) in items.enumerate() {
-            match self.indent {
-                Some(_) if i > 0 => out.push(','),
-                None if i > 0 => out.push_str(", "),
-                _ => {}
+            if i > 0 {
+                out.push_str(comma);
             }
             self.new_line(depth + 1, out);
             if let Some(key) = key {
                 out.push_str(&quoted(key));
-                out.push_str(": ");
+                out.push_str(colon);
             }
             self.write(value, depth + 1, out);
         }

@@ -1,5 +1,6 @@
 //! Tools, calls and results in the form that a template takes. Many templates, such as SmolLM2's, drop `tools` and
 //! `tool_calls`. For them, both are written into the text of the messages, in the Hermes format.
+//! [`super::portable`] does the same in a saved template.
 
 use serde_json::{Map, Value};
 
@@ -10,7 +11,7 @@ use crate::chat::conversation::{Conversation, Message, REASONING_KEYS, Role};
 use crate::chat::tool_results::order_results;
 use crate::stored::ResultOrder;
 
-const RESULT: [&str; 2] = ["<tool_response>", "</tool_response>"];
+pub(super) const RESULT: [&str; 2] = ["<tool_response>", "</tool_response>"];
 
 impl TemplateTraits {
     /// Returns the markup with the notation of calls that a prompt asks for.
@@ -107,14 +108,20 @@ fn describes(system: &str, tools: &Value) -> bool {
 }
 
 fn description(tools: &Value) -> String {
-    let [open, close] = CallSyntax::Json.pair();
+    let [before, after] = around_schemas();
     let lines: Vec<String> = functions(tools).map(Value::to_string).collect();
-    format!(
-        "You can call these functions:\n<tools>\n{}\n</tools>\nTo call one, answer with:\n\
+    format!("{before}{}{after}", lines.join("\n"))
+}
+
+/// Returns the texts of a description of tools before and after their schemas.
+pub(super) fn around_schemas() -> [String; 2] {
+    let [open, close] = CallSyntax::Json.pair();
+    let after = format!(
+        "\n</tools>\nTo call one, answer with:\n\
          {open}\n{{\"name\": \"function name\", \"arguments\": {{\"argument name\": \"value\"}}}}\n{close}\n\
-         The result comes in <tool_response> tags. Then answer the question in plain text.",
-        lines.join("\n")
-    )
+         The result comes in <tool_response> tags. Then answer the question in plain text."
+    );
+    ["You can call these functions:\n<tools>\n".into(), after]
 }
 
 /// Mends what OpenAI's API allows and the template of gpt-oss refuses: a tool without a description, and a call with

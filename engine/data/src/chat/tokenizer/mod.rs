@@ -18,6 +18,7 @@ mod save;
 pub mod text_tokens;
 mod words;
 
+pub(crate) use defaults::literal;
 pub use files::{
     FORMAT_FILES, PROMPTING as PROMPTING_FILE, RECIPE_TEMPLATE, TOOL_TEMPLATE, format_files_in,
     joined_templates,
@@ -33,7 +34,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::recipe::{DataSettings, Prompting};
+use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::saved_prompting::SavedPrompting;
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
@@ -277,11 +278,13 @@ impl Tokenizer {
         self.tool_template.as_ref().map(|(source, path)| (source.as_str(), path.as_path()))
     }
 
-    /// Returns the tokenizer with templates that set the defaults of `prompting` themselves.
-    pub(crate) fn with_defaults(&self, prompting: &Prompting) -> Self {
+    /// Returns the tokenizer whose templates set the defaults of `saved` themselves. Only the template
+    /// for conversations with tools gets the tools, and the lines of `fitting` after them.
+    pub(crate) fn with_defaults(&self, saved: &SavedPrompting, fitting: &str) -> Self {
         let mut portable = self.clone();
-        for (source, _) in portable.chat_template.iter_mut().chain(&mut portable.tool_template) {
-            *source = defaults::prepended(source, prompting);
+        let mut of_tools = defaults::tool_lines(saved.tool_schemas()) + fitting;
+        for (source, _) in portable.tool_template.iter_mut().chain(&mut portable.chat_template) {
+            *source = defaults::prepended(source, &saved.keys, &std::mem::take(&mut of_tools));
         }
         portable
     }

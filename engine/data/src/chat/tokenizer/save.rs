@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use fleetune_spec::recipe::Prompting;
 use serde_json::{Map, Value, json};
 use tokenizers::processors::template::TemplateProcessing;
 
@@ -44,13 +43,13 @@ impl Tokenizer {
         for (name, text) in &self.template_names {
             config.insert(name.clone(), text.clone().into());
         }
-        let portable = self.with_defaults(&self.prompting.keys);
-        if let Some((default, _)) = portable.chat_template() {
-            let tools = portable.tool_template().map(|(source, _)| source);
+        if let Some((default, _)) = self.chat_template() {
+            let tools = self.tool_template().map(|(source, _)| source);
             config.insert("chat_template".into(), joined_templates(default, tools));
         }
-        if self.prompting.keys != Prompting::default() || !self.prompting.text_tokens.is_empty() {
-            write(&folder.join(PROMPTING), &format!("{:#}\n", self.prompting.to_json()))?;
+        let saved = self.prompting.to_json();
+        if saved != json!({}) {
+            write(&folder.join(PROMPTING), &format!("{saved:#}\n"))?;
         }
         write(&folder.join(CONFIG), &format!("{:#}\n", Value::from(config)))?;
         let generation = json!({

@@ -1,0 +1,37 @@
+//! Tools in the format that a training saves.
+
+use std::fs;
+use std::path::Path;
+
+use fleetune_data::ModelFormat;
+use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::run::train_with;
+use serde_json::{Value, json};
+
+use super::lookup_tool::{LOOKUP, toolbox};
+use super::{Scenario, Watch, fixture};
+
+#[test]
+fn a_result_saves_the_tools_of_its_recipe_and_knows_those_of_its_rows() {
+    let lookup = toolbox(LOOKUP, false, None);
+    let schemas = json!(lookup.description().schemas);
+    let messages =
+        json!([{"role": "user", "content": "Hello."}, {"role": "assistant", "content": "Hello."}]);
+    let saved = |row: Value, has_tools: bool| {
+        let mut keys = json!({"dataset_format": null, "max_steps": 1, "r": 2});
+        if has_tools {
+            keys["tools"] = json!(["lookup.py:lookup"]);
+        }
+        let mut run = Scenario::new(&fixture("tools/model"), Path::new(""), keys);
+        let rows = run.out.path().join("rows.jsonl");
+        fs::write(&rows, row.to_string()).unwrap();
+        run.order.data = rows.into();
+        let tools = has_tools.then_some(&lookup);
+        train_with(&run.order, &KnownHashes::default(), tools, &mut Watch::default()).unwrap();
+        let format = ModelFormat::resolve(&run.order.model, Some(&run.order.out), None).unwrap();
+        format.prompting_json()["tools"].clone()
+    };
+    assert_eq!(saved(json!({"messages": messages}), true), schemas);
+    assert_eq!(saved(json!({"messages": messages, "tools": schemas}), false), json!([]));
+    assert_eq!(saved(json!({"messages": messages}), false), Value::Null);
+}
