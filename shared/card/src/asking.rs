@@ -39,6 +39,9 @@ def labels(cell, separator=","):
     return ", ".join(json.dumps(it, ensure_ascii=False) if re.search(r'^["\[({]|,', it) else it for it in names) or "(none)"
 "#;
 const IMPORTS_OF_LABELS: &str = "import ast, json, re, unicodedata";
+const READING_TOOLS: &str = r#"import json
+
+tools = json.load(open("prompt_format.json", encoding="utf-8"))["tools"]"#;
 
 /// The parts of a result's format that make the prompt of a single question.
 pub(crate) struct Asking<'a> {
@@ -95,12 +98,16 @@ impl<'a> Asking<'a> {
                 lines.push(r#"inputs = tokenizer(prompt, return_tensors="pt")"#.into());
             }
             // The saved chat template adds the system prompt.
-            None => lines.extend([
-                r#"messages = [{"role": "user", "content": question}]"#.into(),
-                "inputs = tokenizer.apply_chat_template(".into(),
-                r#"    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt""#.into(),
-                ")".into(),
-            ]),
+            None => {
+                let tools = if card.tools.is_empty() { "" } else { "tools=tools, " };
+                lines.extend((!tools.is_empty()).then(|| READING_TOOLS.to_owned()));
+                lines.extend([
+                    r#"messages = [{"role": "user", "content": question}]"#.into(),
+                    "inputs = tokenizer.apply_chat_template(".into(),
+                    format!(r#"    messages, {tools}add_generation_prompt=True, return_dict=True, return_tensors="pt""#),
+                    ")".into(),
+                ]);
+            }
         }
         let tokens = card.recipe.get("eval_max_new_tokens").and_then(Value::as_u64);
         let tokens = tokens.unwrap_or(EVAL_NEW_TOKENS as u64);
@@ -178,8 +185,10 @@ pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
 #[cfg(test)]
 mod tests {
     use fleetune_shared::labels::LabelSet;
+    use fleetune_shared::model_files::PROMPTING;
 
     use super::*;
+    use crate::card::ResultFiles;
 
     #[test]
     fn the_code_defines_the_filters_that_a_template_uses() {
@@ -234,6 +243,18 @@ mod tests {
         };
         let expected = Vec::from_iter(cells.as_array().unwrap().iter().flat_map(of_training));
         assert_eq!(serde_json::from_slice::<Vec<String>>(&output.stdout).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_code_passes_the_tools_of_the_saved_format() {
+        let code = |saved: &str| {
+            let files = ResultFiles([(PROMPTING, saved.as_bytes().to_vec())].into());
+            let card = ModelCard::default().with_files(true, &files);
+            Asking::of(&card).unwrap().python(&card).join("\n")
+        };
+        let with = code(r#"{"style": "chat", "tools": [{"function": {"name": "f"}}]}"#);
+        assert!(with.contains(READING_TOOLS) && with.contains("messages, tools=tools, "), "{with}");
+        assert!(!code(r#"{"style": "chat", "tools": []}"#).contains("tools"));
     }
 
     #[test]

@@ -46,6 +46,9 @@ pub struct ModelCard {
     /// Scores of the models that the fleet has merged from this adapter.
     pub(crate) merged_evaluations: Vec<Evaluation>,
     pub(crate) prompting: Prompting,
+    /// Schemas of the tools that its training offered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tools: Vec<Value>,
     pub(crate) loading: Loading,
     /// Rows that it was trained on, or that a generation has kept.
     pub(crate) rows: Option<u64>,
@@ -210,6 +213,7 @@ impl ModelCard {
                 self.recipe.shift_remove("sample_by");
             }
             self.prompting = saved.keys;
+            self.tools = saved.tools.unwrap_or_default();
         }
         if let Some(mark) = marks_in(files.get(ScoreMarks::FILE)).validation {
             for evaluation in self.evaluations.iter_mut().filter(|it| it.is_of_training()) {
@@ -263,6 +267,12 @@ impl ModelCard {
     #[must_use]
     pub fn prompting(&self) -> &Prompting {
         &self.prompting
+    }
+
+    /// Returns the schemas of the tools that the result was trained with.
+    #[must_use]
+    pub fn tool_schemas(&self) -> &[Value] {
+        &self.tools
     }
 
     /// Returns whether the result is an adapter.

@@ -10,6 +10,8 @@ use crate::quoting::{quoted, yaml_block};
 
 const IMAGE_FLAG: &str = "--image your-image.png";
 const AS_THIS_TEXT: &str = "The model continues this text, without a chat template:";
+const WITH_TOOLS: &str = "It calls tools, whose schemas are `tools` in `prompt_format.json`. Run each \
+    call, append it and a message with the role `tool` and its result, and ask again.";
 
 pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     let mut parts = vec!["## Use".into(), "In a folder with these files:".into()];
@@ -55,6 +57,7 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
         Some(prompt) => parts.extend([format!("{template}{AS_THIS_TEXT}"), prompt]),
         None => parts.push(format!("{template}{style}")),
     }
+    parts.extend((!card.tools.is_empty()).then(|| WITH_TOOLS.to_owned()));
     if let Some(tokens @ 1..) = card.prompting.layout.shorten_prompts_to {
         parts.push(format!(
             "Training cut the middle out of the longest cells or messages of a prompt above \
