@@ -63,7 +63,7 @@ def run_part(part: str, e2e: Path, work: Path) -> None:
             exchange_with_peft(e2e, work)
         case "exports" | "serve":
             run_here(f"run_{part}", work / "peft", work / part)
-        case "baselines" | "cookbook" | "encoders" | "granite" | "images" | "loops" | "published_bases" | "reward_models":
+        case "baselines" | "cookbook" | "encoders" | "granite" | "images" | "loops" | "published_bases" | "reward_models" | "tools":
             run_here(f"run_{part}", work / part)
         # transformers and PEFT look for these libraries while they are imported.
         case "quantised":
