@@ -57,6 +57,7 @@ pub mod owner_room;
 pub mod pinned_model;
 pub mod pipeline;
 mod pipeline_view;
+mod promotion;
 pub mod protocol;
 mod ratio;
 pub mod registry;

@@ -4,6 +4,7 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
 use crate::model_names::{Alias, ModelName};
+use crate::promotion::GateDemand;
 use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
@@ -125,6 +126,32 @@ pub struct RegisterSpec {
     pub aliases: Vec<Alias>,
     /// Note of a new version.
     pub note: String,
+    /// Tests that the version must pass to get its one alias. Without them, an alias stays only if the
+    /// version is known to be worse.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<StageGate>,
+}
+
+/// Gate of a stage that registers a result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StageGate {
+    /// Number of the alias's version at the submission; `None` if the alias did not exist.
+    pub from: Option<u64>,
+    /// Tests against that version.
+    pub tests: Vec<GateStages>,
+}
+
+/// Stages that evaluate both versions on one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GateStages {
+    /// Condition on that file.
+    pub demand: GateDemand,
+    /// Index of the stage that evaluates the result.
+    pub candidate: u32,
+    /// Index of the stage that evaluates the version with the alias.
+    pub incumbent: u32,
 }
 
 /// Phase of a pipeline.

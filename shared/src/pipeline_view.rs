@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ending::{Ending, Status};
 use crate::expected_end::ExpectedEnd;
 use crate::group_status::serde_with_status;
+use crate::promotion::Promotion;
 use crate::{PipelinePhase, StageView};
 
 /// View of a pipeline. Times are milliseconds since the Unix epoch.
@@ -44,6 +45,9 @@ pub struct PipelineView {
     /// Version that its last stage has registered or found, as `model:NAME@2`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registered: Option<String>,
+    /// What became of each alias of that stage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub promotions: Vec<Promotion>,
 }
 
 impl PipelineView {
@@ -65,6 +69,7 @@ impl PipelineView {
             expected_end: None,
             end_note: None,
             registered: None,
+            promotions: Vec::new(),
         }
     }
 

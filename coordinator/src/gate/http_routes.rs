@@ -400,7 +400,8 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
 
 - `versions`: each has `version`, `aliases`, `author`, `registered_ms`, `note`, `from`, `job`, `kind`,
     `base`, `bytes`, `validation` and `tests`.
-- `history`: each change of an alias, with `alias`, `from`, `to`, `user` and `at_ms`.
+- `history`: each change of an alias, with `alias`, `from`, `to`, `user`, `at_ms` and
+    [the `tests` of its gate](json.md#a-promotion).
 - `can_change`: whether the model is yours, or you are an admin.
 - `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
 - `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.
@@ -418,6 +419,22 @@ The other keys mean what they do [in the output of `model show`](json.md#a-versi
 The body has `alias`, and either the number of a `version` or `remove: true`.
 An alias that does not exist is created.
 The reply is the model after the change.",
+        },
+        RouteRow {
+            heading: "Promote a version",
+            routes: &["POST /api/registry/{name}/promotions"],
+            rule: SET_ALIAS,
+            text: "\
+This route moves an alias only if the version passes [its gate](../train/monthly.md#the-rule-of-the-gate).
+The body has these keys:
+
+- `alias`, `version`: the alias, and the number of the version that is to get it.
+- `from`: the number of the version that has the alias; leave it out for a new alias.
+- `tests`: for each file, a `demand`, which is `better` or `no_worse`, and the numbers of two finished
+    evaluation jobs: `candidate` and `incumbent`.
+    The `tests` of a version name its jobs.
+
+The reply is [the promotion](json.md#a-promotion), also if its `outcome` is `rejected`.",
         },
     ],
 };

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use fleetune_proto::routes;
 use fleetune_shared::registry::{
-    AliasRequest, ModelLine, ModelName, ModelView, RegisterReply, RegisterRequest,
-    RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
+    AliasRequest, ModelLine, ModelName, ModelView, PromoteRequest, Promotion, RegisterReply,
+    RegisterRequest, RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
 };
 
 use super::json_routes::JsonRoutes;
@@ -20,6 +20,7 @@ pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
         .unary(routes::GET_MODEL, get)
         .unary(routes::GET_VERSION, version)
         .unary(routes::SET_ALIAS, set_alias)
+        .unary(routes::PROMOTE, promote)
         .unary(routes::REMOVE_MODEL, remove)
 }
 
@@ -47,6 +48,10 @@ async fn version(
 
 async fn set_alias(coordinator: Arc<Coordinator>, call: Call<AliasRequest>) -> Reply<ModelView> {
     registry::set_alias(&coordinator, &call.caller, call.request).await
+}
+
+async fn promote(coordinator: Arc<Coordinator>, call: Call<PromoteRequest>) -> Reply<Promotion> {
+    Box::pin(registry::promote(&coordinator, &call.caller, call.request)).await
 }
 
 async fn remove(

@@ -20,7 +20,7 @@ use crate::requests::model_owners::editor;
 use crate::requests::{Caller, once};
 
 /// Returns an error unless a model exists, and the editor may change it.
-fn require_own(state: &State, name: &ModelName, editor: &Editor) -> Result<(), Error> {
+pub(super) fn require_own(state: &State, name: &ModelName, editor: &Editor) -> Result<(), Error> {
     let model = Registry::of(state).model(name).map_err(Error::Unready)?;
     editor.require_own(name, model).map_err(Error::Denied)
 }

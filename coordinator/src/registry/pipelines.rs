@@ -12,6 +12,7 @@ use fleetune_scheduler::state::register_stage::StageVersion;
 use fleetune_shared::registry::VersionSource;
 use tokio::task::JoinHandle;
 
+use super::promotion::{by_stored_tests, gated};
 use super::register::{commit, drafted};
 use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
@@ -77,13 +78,23 @@ async fn register_result(
     coordinator: &Arc<Coordinator>,
     due: &DueRegistration,
 ) -> Result<(), Error> {
-    let DueRegistration { user, stage, job, .. } = due;
+    let DueRegistration { user, stage, job, tests, .. } = due;
     coordinator.node.read_barrier().await?;
     let caller = coordinator.state(|state| caller_of(coordinator, state, user))?;
     let editor = editor(&caller, user.clone())?;
     let (source, note) = (VersionSource::Stored(format!("job:{job}")), stage.note.clone());
     let draft = drafted(coordinator, &caller, (&stage.model, &editor), source, note).await?;
-    let result = StageVersion::Ready { version: Box::new(draft.version.clone()), editor };
+    let (candidate, mut decisions) = ((&stage.model, &draft.version), Vec::new());
+    for alias in stage.aliases.clone() {
+        decisions.push(match &stage.gate {
+            Some(gate) => {
+                gated(coordinator, &caller, candidate, (alias, gate.from), tests.clone()).await?
+            }
+            None => by_stored_tests(coordinator, &caller, candidate, alias).await?,
+        });
+    }
+    let result =
+        StageVersion::Ready { version: Box::new(draft.version.clone()), editor, decisions };
     commit(coordinator, &caller, draft, ending(due, result)).await
 }
 
@@ -94,10 +105,13 @@ fn ending(due: &DueRegistration, result: StageVersion) -> Command {
 
 /// Writes an ended stage to the audit log. No request has passed the gate for it.
 fn audit(coordinator: &Coordinator, due: &DueRegistration) {
-    let DueRegistration { pipeline, user, stage, job } = due;
+    let DueRegistration { pipeline, user, stage, job, .. } = due;
     let version = coordinator.state(|state| registered_version(state.pipeline(pipeline)?));
     let number = version.as_ref().map(|it| format!("@{}", it.number)).unwrap_or_default();
-    let aliases = String::from_iter(stage.aliases.iter().map(|it| format!(" as {it}")));
+    let promotions =
+        coordinator.state(|state| Some(state.pipeline(pipeline)?.promotions().to_vec()));
+    let given = promotions.iter().flatten().filter(|it| it.has_alias());
+    let aliases = String::from_iter(given.map(|it| format!(" as {}", it.alias)));
     let who = format!("user {user}");
     let line = AuditLine {
         at_ms: coordinator.clock.now_ms(),

@@ -63,7 +63,7 @@ pub(super) fn due_tests(
 
 /// Returns whether this member has the options and the base's scores of an evaluation. A new leader may
 /// still lack them, and a version would then keep incomplete scores.
-fn has_small_files(coordinator: &Coordinator, job: &Job) -> bool {
+pub(super) fn has_small_files(coordinator: &Coordinator, job: &Job) -> bool {
     let mut small = job.files().filter(|file| file.bytes <= JobEvaluation::FILE_BYTES_MAX);
     small.all(|file| coordinator.blobs.open_complete(file.blob).is_ok())
 }

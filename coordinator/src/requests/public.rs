@@ -201,7 +201,10 @@ pub(super) fn pipeline(mut pipeline: PipelineView) -> PipelineView {
         registered: _,
         // Partly public.
         stages,
+        // Only a promotion that has happened is in the registry.
+        promotions,
     } = &mut pipeline;
+    promotions.iter_mut().for_each(|it| it.tests.clear());
     for stage in stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.

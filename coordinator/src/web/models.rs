@@ -11,8 +11,8 @@ use fleetune_scheduler::compare::scored::model_warnings;
 use fleetune_shared::JobId;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::registry::{
-    Alias, AliasMove, AliasRequest, ModelLine, ModelName, ModelRef, ModelView, TestScores,
-    VersionChoice, VersionLine,
+    Alias, AliasMove, AliasRequest, GateJobs, ModelLine, ModelName, ModelRef, ModelView,
+    PromoteRequest, TestScores, VersionChoice, VersionId, VersionLine,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -39,6 +39,16 @@ struct AliasChange {
     version: Option<u64>,
     #[serde(default)]
     remove: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GatedChange {
+    alias: Alias,
+    version: u64,
+    from: Option<u64>,
+    #[serde(default)]
+    tests: Vec<GateJobs>,
 }
 
 pub(super) async fn list(visit: Visit, Query(query): Query<ListQuery>) -> JsonReply {
@@ -72,6 +82,15 @@ pub(super) async fn set_alias(visit: Visit, Path(name): Path<String>, body: Byte
     Ok(Json(model_json(&visit, &view)))
 }
 
+pub(super) async fn promote(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {
+    let GatedChange { alias, version, from, tests } =
+        serde_json::from_slice(&body).map_err(|why| Error::Invalid(format!("the body: {why}")))?;
+    let version = VersionId { name: model_name(&name)?, number: version };
+    let request = PromoteRequest { version, alias, from, tests, user: String::new() };
+    let promotion = Box::pin(registry::promote(&visit.coordinator, &visit.caller, request)).await?;
+    Ok(Json(json!(promotion)))
+}
+
 fn model_name(text: &str) -> Result<ModelName, Error> {
     text.parse::<ModelName>().map_err(|why| Error::Invalid(why.to_string()))
 }
@@ -92,7 +111,12 @@ fn line_json(it: &ModelLine) -> Value {
 }
 
 fn model_json(visit: &Visit, view: &ModelView) -> Value {
-    let moved = |it: &AliasMove| json!({"alias": it.alias, "from": it.from, "to": it.to, "user": it.user, "at_ms": it.at_ms});
+    let moved = |it: &AliasMove| {
+        json!({
+            "alias": it.alias, "from": it.from, "to": it.to, "user": it.user, "at_ms": it.at_ms,
+            "tests": it.tests,
+        })
+    };
     json!({
         "name": view.name, "owner": view.owner, "can_change": view.can_change, "aliases": view.aliases,
         "versions": Value::from_iter(view.versions.iter().map(version_json)),

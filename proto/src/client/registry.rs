@@ -2,8 +2,9 @@
 
 use fleetune_shared::BlobHash;
 use fleetune_shared::registry::{
-    AliasRequest, ModelLine, ModelName, ModelRef, ModelView, RegisterReply, RegisterRequest,
-    RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
+    AliasRequest, ModelLine, ModelName, ModelRef, ModelView, PromoteRequest, Promotion,
+    RegisterReply, RegisterRequest, RemoveModelReply, RemoveModelRequest, VersionDetails,
+    VersionQuery,
 };
 
 use super::{Client, ClientError, ErrorCode};
@@ -65,6 +66,14 @@ impl Models<'_> {
     /// Any [`ClientError`], also if the model is another user's.
     pub async fn set_alias(self, request: &AliasRequest) -> Result<ModelView, ClientError> {
         self.0.ask(routes::SET_ALIAS, request).await
+    }
+
+    /// Moves an alias if the evaluations of a request support that, and returns the outcome.
+    ///
+    /// # Errors
+    /// Any [`ClientError`], also if the model is another user's. A failed test is no error.
+    pub async fn promote(self, request: &PromoteRequest) -> Result<Promotion, ClientError> {
+        self.0.ask(routes::PROMOTE, request).await
     }
 
     /// Removes versions.

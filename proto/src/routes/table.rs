@@ -9,8 +9,8 @@ use fleetune_shared::demand::{Announcement, Demand, GpuKind};
 use fleetune_shared::group_stop::GroupStopRequest;
 use fleetune_shared::overview::Overview;
 use fleetune_shared::registry::{
-    AliasRequest, ModelLine, ModelName, ModelView, RegisterReply, RegisterRequest,
-    RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
+    AliasRequest, ModelLine, ModelName, ModelView, PromoteRequest, Promotion, RegisterReply,
+    RegisterRequest, RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
 };
 use fleetune_shared::stored_bytes::StoredBytes;
 use fleetune_shared::sweep_control::{AdjustmentReply, AdjustmentRequest};
@@ -183,6 +183,7 @@ routes! {
     GET_MODEL = "Registry/Get": ModelName => ModelView, rule::READ_MODELS;
     GET_VERSION = "Registry/GetVersion": VersionQuery => Option<VersionDetails>, rule::READ_MODELS;
     SET_ALIAS = "Registry/SetAlias": AliasRequest => ModelView, rule::SET_ALIAS;
+    PROMOTE = "Registry/Promote": PromoteRequest => Promotion, rule::SET_ALIAS;
     REMOVE_MODEL = "Registry/Remove": RemoveModelRequest => RemoveModelReply,
         change(Submitter, "remove model", "remove models");
 }

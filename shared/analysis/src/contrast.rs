@@ -9,7 +9,7 @@ use crate::score::Score;
 use crate::statistics::{Estimate, fisher, mcnemar};
 
 /// P-value from which a difference is within the noise.
-pub(crate) const SIGNIFICANCE: f64 = 0.05;
+pub const SIGNIFICANCE: f64 = 0.05;
 const JOINED_ON_ONE_SIDE: &str = "only one side joins the references of a repeated prompt, as \
     versions from 0.6.0 do, so the values are not comparable; evaluate both again";
 const CORRECTED_ON_ONE_SIDE: &str = "only one side is scored by the corrected rules of version \
@@ -61,10 +61,15 @@ impl Contrast {
 
     /// Compares the score `name`; `None` unless both have it.
     pub fn named(own: &Answers, other: &Answers, name: &str) -> Option<Self> {
-        Some(Self::of(&Score::named(own, name).ok()?, &Score::named(other, name).ok()?))
+        Some(Self::of(&Score::named(own, name).ok()?, &Score::named(other, name).ok()?, false))
     }
 
-    fn of(own: &Score<'_>, other: &Score<'_>) -> Self {
+    /// Does the same, but pairs the rows that both have answered even if each has further ones.
+    pub fn on_common_rows(own: &Answers, other: &Answers, name: &str) -> Option<Self> {
+        Some(Self::of(&Score::named(own, name).ok()?, &Score::named(other, name).ok()?, true))
+    }
+
+    fn of(own: &Score<'_>, other: &Score<'_>, pairs_common_rows: bool) -> Self {
         let first = own.estimate();
         let second = other.estimate();
         let mut count = PairedRows::default();
@@ -82,7 +87,8 @@ impl Contrast {
         let has_all_scored = rows == first.rows && rows == second.rows;
         // A scorer may leave out other rows for each model.
         let has_same_rows = [own, other].iter().all(|it| it.answers.rows.len() == common);
-        let paired = (has_all_scored || (has_same_rows && rows > 0)).then_some(count);
+        let may_pair = has_same_rows || pairs_common_rows;
+        let paired = (has_all_scored || (may_pair && rows > 0)).then_some(count);
 
         // Two models can make different prompts of the same rows. The fewer prompts count.
         let prompts_of = |side: &[&Row]| Prompts::of(side.iter().map(|row| row.prompt));

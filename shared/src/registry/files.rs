@@ -24,6 +24,18 @@ pub fn is_tensor_file(name: &str) -> bool {
     matches!(name.rsplit('.').next(), Some("safetensors" | "gguf"))
 }
 
+fn is_of_weights(input: &Input) -> bool {
+    matches!(input.role, InputRole::Model | InputRole::Adapter)
+}
+
+/// Returns the `inputs` of a job with the model and the adapter of an `other` one. A version has the
+/// tensors of its job, but not all its other files, so only then are their evaluations equal.
+#[must_use]
+pub fn with_weights_of(inputs: &[Input], other: &[Input]) -> Vec<Input> {
+    let weights = other.iter().filter(|it| is_of_weights(it));
+    weights.chain(inputs.iter().filter(|it| !is_of_weights(it))).cloned().collect()
+}
+
 /// Hashes of the tensors of a model and of its adapter, sorted. Equal keys mean equal weights.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -33,9 +45,7 @@ impl WeightsKey {
     /// Returns the key of the weights that a job with these inputs evaluates, merges or continues.
     #[must_use]
     pub fn of_inputs(inputs: &[Input]) -> Self {
-        let weights =
-            inputs.iter().filter(|it| matches!(it.role, InputRole::Model | InputRole::Adapter));
-        Self::of(weights.map(|input| &input.file))
+        Self::of(inputs.iter().filter(|it| is_of_weights(it)).map(|input| &input.file))
     }
 
     fn of<'a>(files: impl Iterator<Item = &'a ArtifactFile>) -> Self {

@@ -16,11 +16,15 @@ mod views;
 pub use crate::model_names::{
     ALIAS_CHARS_MAX, Alias, MODEL_NAME_CHARS_MAX, ModelName, ModelNameError,
 };
-pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
+pub use crate::promotion::{
+    GATE_TESTS_MAX, GateDecision, GateDemand, GateJobs, GateTest, Promotion, PromotionOutcome,
+    ScoreChange,
+};
+pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file, with_weights_of};
 pub use reference::{ModelRef, VersionChoice, VersionId, names_stored_weights, weight_names};
 pub use requests::{
-    AliasRequest, RegisterReply, RegisterRequest, RemoveModelReply, RemoveModelRequest,
-    UploadedModel, VersionQuery, VersionSource,
+    AliasRequest, PromoteRequest, RegisterReply, RegisterRequest, RemoveModelReply,
+    RemoveModelRequest, UploadedModel, VersionQuery, VersionSource,
 };
 pub use scores::{TESTS_PER_VERSION_MAX, TestScores};
 pub use version::{AliasMove, ModelVersion, VersionDetails, VersionOrigin};

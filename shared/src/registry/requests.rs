@@ -8,6 +8,7 @@ use super::files::ModelFileSet;
 use super::reference::{ModelRef, VersionId};
 use super::views::VersionLine;
 use crate::model_names::{Alias, ModelName};
+use crate::promotion::GateJobs;
 use crate::{BlobHash, ByteSize};
 
 /// Request of `Registry/Register`.
@@ -89,6 +90,22 @@ pub struct AliasRequest {
     /// Whether the alias is removed.
     #[serde(default)]
     pub remove: bool,
+    /// User in the history; empty for the caller.
+    #[serde(default)]
+    pub user: String,
+}
+
+/// Request of `Registry/Promote`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PromoteRequest {
+    /// Version that is to get the alias.
+    pub version: VersionId,
+    /// The alias.
+    pub alias: Alias,
+    /// Number of its version when the tests began; `None` if the alias did not exist.
+    pub from: Option<u64>,
+    /// Finished evaluations of both versions.
+    pub tests: Vec<GateJobs>,
     /// User in the history; empty for the caller.
     #[serde(default)]
     pub user: String,

@@ -9,6 +9,7 @@ use super::reference::VersionId;
 use super::scores::TestScores;
 use crate::main_score::MainScore;
 use crate::model_names::Alias;
+use crate::promotion::GateTest;
 use crate::recipe::SweepGoal;
 use crate::{ArtifactFile, ArtifactKind, JobId};
 
@@ -101,7 +102,7 @@ pub struct VersionDetails {
 }
 
 /// One change in the history of an alias.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AliasMove {
     /// The alias.
     pub alias: Alias,
@@ -113,4 +114,7 @@ pub struct AliasMove {
     pub user: String,
     /// Time of the change, in milliseconds since the Unix epoch.
     pub at_ms: u64,
+    /// Evidence of a move through a gate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<GateTest>,
 }

@@ -2,8 +2,9 @@
 
 use fleetune_estimate::estimate_work;
 use fleetune_shared::inputs::JobInputs;
-use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
+use fleetune_shared::pipeline::{RegisterSpec, StageGate, recipe_of_stage};
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::registry::GATE_TESTS_MAX;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{
@@ -114,12 +115,26 @@ fn check_register_stage(
         "`of` has no weights to register, expected a training, a sweep or a merge".into()
     } else if spec.aliases.len() > ALIASES_PER_MODEL_MAX {
         format!("{} aliases, expected at most {ALIASES_PER_MODEL_MAX}", spec.aliases.len())
+    } else if spec.gate.is_some() && spec.aliases.len() != 1 {
+        format!("{} aliases, expected one with `better_on` or `no_worse_on`", spec.aliases.len())
+    } else if spec.gate.as_ref().is_some_and(|gate| !has_its_tests(gate, earlier)) {
+        format!("its gate must name 1 to {GATE_TESTS_MAX} pairs of stages that evaluate")
     } else if let Err(why) = Annotation::new([], spec.note.clone()).check() {
         why.to_string()
     } else {
         return require_result(&subject, need, earlier);
     };
     Err(AdmitError::Invalid(format!("{subject}: {why}")))
+}
+
+/// Returns whether a gate names evaluations among the `stages`. That of a new alias needs none.
+fn has_its_tests(gate: &StageGate, stages: &[StageSpec]) -> bool {
+    let evaluates = |index: u32| {
+        let work = stages.get(index as usize).map(|stage| &stage.work);
+        matches!(work, Some(StageWork::Job { spec }) if spec.evaluation().is_some())
+    };
+    (usize::from(gate.from.is_some())..=GATE_TESTS_MAX).contains(&gate.tests.len())
+        && gate.tests.iter().all(|it| evaluates(it.candidate) && evaluates(it.incumbent))
 }
 
 /// Returns a warning if the user's running pipelines have one with the stages of the admitted `spec`. A stage

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::ending::Ending;
+use fleetune_shared::registry::WeightsKey;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
-use crate::same_result::{does_work_of, is_doomed, resumable_step};
+use crate::same_result::{does_work_of, is_doomed, resumable_step, tests_origin_of};
 use crate::state::pipeline_control::{PipelineChange, SweepTakeover};
+use crate::state::registry::Registry;
 use crate::state::sweep_control::count_repairs;
 use crate::state::{Command, Job, Stage, StageStart, State};
 use crate::sweep::takeover::EarlierSweep;
@@ -117,9 +119,13 @@ pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec) -> StartMode<'a> {
 /// Returns a job that has done the work of `spec`, and whose result is stored. The oldest stays the same
 /// when further equal jobs end, so later stages are reused too.
 fn complete_job(state: &State, spec: &JobSpec) -> Option<JobId> {
+    let tests_version = spec.evaluation().is_some_and(|it| it.result_of.is_none())
+        && Registry::of(state).with_weights(&WeightsKey::of_inputs(&spec.inputs)).is_some();
     let is_done = |id: &JobId| {
         state.job(*id).is_some_and(|job| {
-            job.has_result() && job.ending() == Some(Ending::Complete) && does_work_of(job, spec)
+            job.has_result()
+                && job.ending() == Some(Ending::Complete)
+                && (does_work_of(job, spec) || (tests_version && tests_origin_of(job, spec)))
         })
     };
     match spec.work {

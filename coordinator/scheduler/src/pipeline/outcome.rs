@@ -1,6 +1,7 @@
 //! The phase of a stage, from its job or its sweep.
 
 use fleetune_shared::ending::Ending;
+use fleetune_shared::registry::Promotion;
 use fleetune_shared::stop_reason::cut_short_message;
 use fleetune_shared::sweep_ranking::is_comparable;
 use fleetune_shared::{JobId, StagePhase, SweepPhase};
@@ -25,7 +26,8 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
     match stage {
         Stage::Waiting => (StagePhase::Waiting, None, None),
         Stage::Skipped { message } => (StagePhase::Skipped, None, Some(message.clone())),
-        Stage::Registration { end } => match end {
+        Stage::Registration { end, promotions } => match end {
+            _ if !promotions.iter().all(Promotion::has_alias) => (StagePhase::Failed, None, None),
             RegisterEnd::Added(_) => (StagePhase::Succeeded, None, None),
             RegisterEnd::Equal(_) => (StagePhase::Reused, None, None),
             RegisterEnd::Refused(why) => (StagePhase::Failed, None, Some(why.clone())),

@@ -3,8 +3,8 @@
 //! It runs after all other stages, since an alias that it moves may be in use at once. The
 //! coordinator makes the version, and `crate::state::register_stage` stores it.
 
-use fleetune_shared::pipeline::RegisterSpec;
-use fleetune_shared::registry::VersionId;
+use fleetune_shared::pipeline::{GateStages, RegisterSpec};
+use fleetune_shared::registry::{Alias, GateJobs, Promotion, VersionId};
 use fleetune_shared::{JobId, PipelinePhase, StagePhase};
 
 use super::outcome::outcome;
@@ -25,6 +25,8 @@ pub struct DueRegistration {
     pub stage: RegisterSpec,
     /// Job with the result.
     pub job: JobId,
+    /// Evaluations that its gate names.
+    pub tests: Vec<GateJobs>,
 }
 
 /// Returns the results of the pipelines that only wait for their registration.
@@ -41,10 +43,14 @@ fn due(state: &State, pipeline: &Pipeline) -> Option<DueRegistration> {
     };
     let is_due = state.shown_working_stages(pipeline).into_iter().all(has_succeeded)
         && end_after_success(state, pipeline).is_none();
-    let (_, job, _) = outcome(state, &pipeline.stages[last.needs.first()?.stage as usize]);
-    let job = job.filter(|_| is_due)?;
+    let job_of = |index: u32| outcome(state, pipeline.stages.get(index as usize)?).1;
+    let job = job_of(last.needs.first()?.stage).filter(|_| is_due)?;
+    let jobs_of = |&GateStages { demand, candidate, incumbent }: &GateStages| {
+        Some(GateJobs { demand, candidate: job_of(candidate)?, incumbent: job_of(incumbent)? })
+    };
+    let tests = stage.gate.iter().flat_map(|it| &it.tests).map(jobs_of).collect::<Option<_>>()?;
     let (pipeline, user) = (pipeline.spec.name.clone(), pipeline.spec.user.clone());
-    Some(DueRegistration { pipeline, user, stage: stage.clone(), job })
+    Some(DueRegistration { pipeline, user, stage: stage.clone(), job, tests })
 }
 
 /// Returns how a pipeline ends whose jobs and sweeps have all succeeded; `None` while it has a result
@@ -54,6 +60,7 @@ pub(super) fn end_after_success(state: &State, pipeline: &Pipeline) -> Option<Pi
         return Some(PipelinePhase::Succeeded);
     }
     match pipeline.register_end() {
+        _ if !pipeline.promotions().iter().all(Promotion::has_alias) => Some(PipelinePhase::Failed),
         Some(RegisterEnd::Added(_) | RegisterEnd::Equal(_)) => Some(PipelinePhase::Succeeded),
         Some(RegisterEnd::Refused(_)) => Some(PipelinePhase::Failed),
         None if state.is_stopping_pipeline(&pipeline.spec.name) => Some(PipelinePhase::Cancelled),
@@ -88,7 +95,12 @@ pub(super) fn shown_outcome(
     let Some(VersionId { number, .. }) = registered_version(pipeline) else {
         return (phase, job, why);
     };
-    let verb = if phase == StagePhase::Reused { "equal to" } else { "registered as" };
-    let aliases = String::from_iter(aliases.iter().map(|it| format!(", model:{model}@{it}")));
-    (phase, job, Some(format!("{verb} model:{model}@{number}{aliases}")))
+    let is_equal = matches!(pipeline.register_end(), Some(RegisterEnd::Equal(_)));
+    let verb = if is_equal { "equal to" } else { "registered as" };
+    let withheld = Vec::from_iter(pipeline.promotions().iter().filter(|it| !it.has_alias()));
+    let is_given = |alias: &&Alias| withheld.iter().all(|it| it.alias != **alias);
+    let given = aliases.iter().filter(is_given).map(|it| format!(", model:{model}@{it}"));
+    let reasons = withheld.iter().map(|it| format!("; {}", it.summary()));
+    let rest = String::from_iter(given.chain(reasons));
+    (phase, job, Some(format!("{verb} model:{model}@{number}{rest}")))
 }

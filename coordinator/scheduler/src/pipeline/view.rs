@@ -84,6 +84,7 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,
         stages: stages.collect(),
+        promotions: pipeline.promotions().to_vec(),
         ..PipelineView::new(pipeline.spec.name.clone(), pipeline.phase)
     }
 }

@@ -46,3 +46,9 @@ impl<'a> Evaluations<'a> {
 pub fn has_test_scores(job: &Job) -> bool {
     job.spec.kind().makes_scores() && matches!(job.phase, Phase::Succeeded { .. })
 }
+
+/// Returns whether a job is such an evaluation of exactly these weights.
+#[must_use]
+pub fn is_test_of(job: &Job, weights: &ModelFileSet) -> bool {
+    has_test_scores(job) && weights.has_key(&WeightsKey::of_inputs(job.spec.inputs()))
+}

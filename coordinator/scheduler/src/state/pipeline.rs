@@ -3,6 +3,7 @@
 //! As with sweeps, the leader decides which stages begin (`crate::pipeline`), and the state stores
 //! the decisions.
 
+use fleetune_shared::registry::Promotion;
 use fleetune_shared::{
     Annotation, JobId, JobSpec, PipelinePhase, PipelineSpec, RequestId, SweepSpec,
 };
@@ -34,13 +35,22 @@ pub struct Pipeline {
 impl Pipeline {
     /// Returns the end of the stage that registers a result, if that has run.
     pub(crate) fn register_end(&self) -> Option<&RegisterEnd> {
-        let Stage::Registration { end } = self.stages.last()? else { return None };
+        let Stage::Registration { end, .. } = self.stages.last()? else { return None };
         Some(end)
+    }
+
+    /// Returns what became of the aliases of that stage.
+    #[must_use]
+    pub fn promotions(&self) -> &[Promotion] {
+        match self.stages.last() {
+            Some(Stage::Registration { promotions, .. }) => promotions,
+            _ => &[],
+        }
     }
 }
 
 /// State of a stage.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum Stage {
     /// Waits for other stages.
@@ -64,6 +74,9 @@ pub enum Stage {
     Registration {
         /// Its outcome.
         end: RegisterEnd,
+        /// What became of its aliases. The stage has failed unless the version has them all.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        promotions: Vec<Promotion>,
     },
     /// Never begins.
     Skipped {

@@ -6,7 +6,7 @@
 
 use fleetune_shared::RequestId;
 use fleetune_shared::pipeline::RegisterSpec;
-use fleetune_shared::registry::ModelVersion;
+use fleetune_shared::registry::{GateDecision, ModelVersion, Promotion, PromotionOutcome};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
@@ -23,6 +23,9 @@ pub enum StageVersion {
         version: Box<ModelVersion>,
         /// The pipeline's user.
         editor: Editor,
+        /// The leader's findings about each alias of the stage.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        decisions: Vec<GateDecision>,
     },
     /// Reason why there is none, for users.
     Refused(String),
@@ -37,39 +40,63 @@ impl State {
         };
         let (spec, index) = (spec.clone(), pipeline.spec.working_stages().len() as u32);
         let request = RequestId(format!("pipeline/{name}/{}", pipeline.request.0));
-        let end = match result {
-            StageVersion::Ready { version, editor } => self
-                .register_unless_equal(request, &spec, version, editor)
-                .unwrap_or_else(RegisterEnd::Refused),
-            StageVersion::Refused(why) => RegisterEnd::Refused(why),
+        let registered = match result {
+            StageVersion::Ready { version, editor, decisions } => {
+                self.register_and_promote(request, spec, (version, editor), decisions)
+            }
+            StageVersion::Refused(why) => Err(why),
         };
-        self.set_stage(name, index, Stage::Registration { end });
+        let (end, promotions) =
+            registered.unwrap_or_else(|why| (RegisterEnd::Refused(why), Vec::new()));
+        self.set_stage(name, index, Stage::Registration { end, promotions });
         done(vec![Effect::Replan])
     }
 
-    /// Adds a version, or moves the aliases to an equal one. The state compares them, and not the
-    /// leader, because the same weights may be registered between a decision and its entry.
-    fn register_unless_equal(
+    /// Adds a version unless an equal one exists, and moves the aliases that the decisions allow. The state
+    /// compares the versions, and not the leader, because the same weights may be registered between a
+    /// decision and its entry. An error changes nothing.
+    fn register_and_promote(
         &mut self,
         request: RequestId,
-        stage: &RegisterSpec,
-        version: Box<ModelVersion>,
-        editor: Editor,
-    ) -> Result<RegisterEnd, String> {
-        let (name, aliases, now_ms) = (stage.model.clone(), stage.aliases.clone(), self.clock_ms);
-        if let Ok(model) = self.registry.model(&name)
+        RegisterSpec { model: name, aliases, .. }: RegisterSpec,
+        (version, editor): (Box<ModelVersion>, Editor),
+        decisions: Vec<GateDecision>,
+    ) -> Result<(RegisterEnd, Vec<Promotion>), String> {
+        let (mut next, now_ms) = (self.registry.clone(), self.clock_ms);
+        let (end, number) = if let Ok(model) = self.registry.model(&name)
             && let Some(number) = model.equal_version(&version.weights, u64::MAX)
         {
             editor.require_own(&name, model)?;
-            self.registry =
-                aliases.into_iter().try_fold(self.registry.clone(), |next, alias| {
-                    let (name, number, editor) = (name.clone(), Some(number), editor.clone());
-                    next.changed(RegistryChange::SetAlias { name, alias, number, editor }, now_ms)
-                })?;
-            return Ok(RegisterEnd::Equal(number));
+            (RegisterEnd::Equal(number), number)
+        } else {
+            let change = RegistryChange::Register {
+                request,
+                name: name.clone(),
+                version,
+                aliases: Vec::new(),
+                editor: editor.clone(),
+            };
+            next = next.changed(change, now_ms)?;
+            let number = next.model(&name)?.newest_number();
+            (RegisterEnd::Added(number), number)
+        };
+        // An entry of version 0.8.0 has no decisions.
+        for alias in aliases.into_iter().filter(|_| decisions.is_empty()) {
+            let (name, number, editor) = (name.clone(), Some(number), editor.clone());
+            next =
+                next.changed(RegistryChange::SetAlias { name, alias, number, editor }, now_ms)?;
         }
-        let change = RegistryChange::Register { request, name, version, aliases, editor };
-        self.registry = self.registry.changed(change, now_ms)?;
-        Ok(RegisterEnd::Added(self.registry.model(&stage.model)?.newest_number()))
+        let mut promotions = Vec::new();
+        for decision in decisions {
+            let promotion = next.promotion(&name, number, decision.clone());
+            if promotion.outcome == PromotionOutcome::Promoted {
+                let (name, decision, editor) = (name.clone(), Box::new(decision), editor.clone());
+                let change = RegistryChange::Promote { name, number, decision, editor };
+                next = next.changed(change, now_ms)?;
+            }
+            promotions.push(promotion);
+        }
+        self.registry = next;
+        Ok((end, promotions))
     }
 }

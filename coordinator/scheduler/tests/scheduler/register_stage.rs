@@ -10,12 +10,15 @@ use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
 use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::pipeline::RegisterSpec;
+use fleetune_shared::registry::GateDecision;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
-    JobId, PipelinePhase, PipelineSpec, RequestId, StageNeed, StageSpec, StageWork,
+    ArtifactFile, BlobHash, ByteSize, JobId, PipelinePhase, PipelineSpec, RequestId, StageNeed,
+    StageSpec, StageWork,
 };
 use serde_json::json;
 
+use crate::registry::decision;
 use crate::scenario::{Fleet, model, needs};
 
 /// Returns a fleet in which job 1 runs for the pipeline `p`.
@@ -32,7 +35,9 @@ fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
     let keep = StageSpec {
         name: "keep".into(),
         needs: vec![StageNeed { stage: 0, role: None }],
-        work: StageWork::Register { spec: RegisterSpec { model, aliases, note: String::new() } },
+        work: StageWork::Register {
+            spec: RegisterSpec { model, aliases, note: String::new(), gate: None },
+        },
     };
     let stages = vec![sft, keep];
     let spec = Box::new(PipelineSpec { name: name.into(), user: String::new(), stages });
@@ -48,12 +53,31 @@ fn advance(fleet: &mut Fleet) {
 
 /// Does what a leader does for a due result. Returns whether the state has taken the entry.
 fn register(fleet: &mut Fleet, name: &str, user: &str) -> bool {
+    register_with(fleet, (name, user), "first", Vec::new())
+}
+
+/// Does the same with the leader's `decisions`, for weights with this `file`.
+fn register_with(
+    fleet: &mut Fleet,
+    (name, user): (&str, &str),
+    file: &str,
+    decisions: Vec<GateDecision>,
+) -> bool {
+    let stored = ArtifactFile {
+        name: format!("{file}.bin").try_into().unwrap(),
+        blob: BlobHash([1; 32]),
+        bytes: ByteSize(1),
+    };
     let version = json!({
         "author": user, "created_ms": 0, "origin": {"name": "job:1"}, "base_name": "",
-        "weights": {"model_files": [], "adapter_files": [], "model": model()},
+        "weights": {"model_files": [stored], "adapter_files": [], "model": model()},
     });
     let editor = Editor { user: user.into(), is_admin: false };
-    let result = StageVersion::Ready { version: serde_json::from_value(version).unwrap(), editor };
+    let result = StageVersion::Ready {
+        version: serde_json::from_value(version).unwrap(),
+        editor,
+        decisions,
+    };
     let operation = PipelineChange::EndRegisterStage { pipeline: name.into(), result };
     fleet.apply_now(Command::PipelineControl(operation)).reply.is_ok()
 }
@@ -111,4 +135,30 @@ fn nothing_is_registered_after_a_stop_or_a_failure() {
     let (phase, stage) = ending(&mut fleet, "p");
     assert_eq!(phase, PipelinePhase::Failed);
     assert!(stage.starts_with("skipped: it needs all other stages"), "{stage}");
+}
+
+#[test]
+fn a_result_that_is_not_promoted_is_registered_and_fails_its_pipeline() {
+    let mut fleet = running();
+    fleet.finish(JobId(1));
+    assert!(register_with(&mut fleet, ("p", "ann"), "first", vec![decision("prod", None, true)]));
+    assert_eq!(ending(&mut fleet, "p").0, PipelinePhase::Succeeded);
+    for (name, from, passed, expected) in [
+        ("worse", Some(1), false, "failed: registered as model:m@2; not promoted: `prod` stays at"),
+        ("late", None, true, "failed: registered as model:m@3; not promoted: `prod` was changed"),
+        ("better", Some(1), true, "succeeded: registered as model:m@4, model:m@prod"),
+    ] {
+        submit(&mut fleet, name, "prod");
+        assert!(register_with(
+            &mut fleet,
+            (name, "ann"),
+            name,
+            vec![decision("prod", from, passed)]
+        ));
+        let (phase, stage) = ending(&mut fleet, name);
+        assert!(stage.starts_with(expected), "{stage}");
+        assert_eq!(phase == PipelinePhase::Succeeded, name == "better");
+    }
+    let model = Registry::of(&fleet.state).model(&"m".parse().unwrap()).unwrap();
+    assert_eq!(Vec::from_iter(model.history().map(|it| it.to)), [Some(1), Some(4)]);
 }

@@ -79,6 +79,12 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Registry/Get", json(r#""qtype""#), USERS, false),
         ("Registry/GetVersion", json(r#"{"reference": "qtype@prod"}"#), USERS, false),
         ("Registry/SetAlias", json(r#"{"version": "qtype@1", "alias": "old"}"#), "oa", true),
+        (
+            "Registry/Promote",
+            json(r#"{"version": {"name": "qtype", "number": 1}, "alias": "b", "tests": []}"#),
+            "oa",
+            true,
+        ),
         ("Registry/Remove", json(r#"{"versions": ["qtype@2"], "dry_run": true}"#), "oa", true),
         ("Members/List", none(), USERS, false),
         ("Members/Remove", none(), "a", true),
@@ -222,6 +228,12 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/sweeps/{name}/stop", none(), "oa", true),
         ("POST /api/pipelines/{name}/stop", none(), "oa", true),
         ("POST /api/registry/{name}/aliases", json(r#"{"alias": "a", "version": 1}"#), "oa", true),
+        (
+            "POST /api/registry/{name}/promotions",
+            json(r#"{"alias": "c", "version": 1}"#),
+            "oa",
+            true,
+        ),
     ]
 }
 

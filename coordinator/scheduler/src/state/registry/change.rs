@@ -5,7 +5,8 @@
 
 use fleetune_shared::RequestId;
 use fleetune_shared::registry::{
-    Alias, ModelName, ModelRef, ModelVersion, TestScores, VersionChoice, VersionId,
+    Alias, GateDecision, GateTest, ModelName, ModelRef, ModelVersion, PromotionOutcome, TestScores,
+    VersionChoice, VersionId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +58,17 @@ pub enum RegistryChange {
         alias: Alias,
         /// Number of its new version; `None` removes the alias.
         number: Option<u64>,
+        /// Sender of the request.
+        editor: Editor,
+    },
+    /// Moves an alias through its gate. It is refused unless the alias still stands for the tested version.
+    Promote {
+        /// Name of the model.
+        name: ModelName,
+        /// Number of the candidate.
+        number: u64,
+        /// The leader's findings.
+        decision: Box<GateDecision>,
         /// Sender of the request.
         editor: Editor,
     },
@@ -138,7 +150,15 @@ impl Registry {
                 next.register(&name, StoredVersion { request, version }, aliases, &editor)?;
             }
             RegistryChange::SetAlias { name, alias, number, editor } => {
-                next.set_alias(&name, (alias, number), &editor, now_ms)?;
+                next.set_alias(&name, (alias, number), Vec::new(), &editor, now_ms)?;
+            }
+            RegistryChange::Promote { name, number, decision, editor } => {
+                let promotion = self.promotion(&name, number, *decision);
+                if promotion.outcome != PromotionOutcome::Promoted {
+                    return Err(promotion.summary());
+                }
+                let moved = (promotion.alias, Some(number));
+                next.set_alias(&name, moved, promotion.tests, &editor, now_ms)?;
             }
             RegistryChange::Remove { versions, editor } => {
                 versions.iter().try_for_each(|id| next.remove(id, &editor))?;
@@ -190,13 +210,14 @@ impl Registry {
         let (number, now_ms) = (model.last_number, stored.version.created_ms);
         model.versions.insert(number, stored.into());
         let mut moves = aliases.into_iter().map(|alias| (alias, Some(number)));
-        moves.try_for_each(|moved| self.set_alias(name, moved, editor, now_ms))
+        moves.try_for_each(|moved| self.set_alias(name, moved, Vec::new(), editor, now_ms))
     }
 
     fn set_alias(
         &mut self,
         name: &ModelName,
         (alias, number): (Alias, Option<u64>),
+        tests: Vec<GateTest>,
         editor: &Editor,
         now_ms: u64,
     ) -> Result<(), String> {
@@ -206,7 +227,7 @@ impl Registry {
             number.map_or_else(|| VersionChoice::Alias(alias.clone()), VersionChoice::Number);
         self.find(&ModelRef { name: name.clone(), choice: Some(choice) })?;
         let model = self.edit(name);
-        model.move_alias(alias, number, &editor.user, now_ms);
+        model.move_alias((alias, number), tests, &editor.user, now_ms);
         if model.aliases.len() > ALIASES_PER_MODEL_MAX {
             return Err(format!(
                 "a model has at most {ALIASES_PER_MODEL_MAX} aliases; `fleetune model alias {name} \

@@ -7,7 +7,8 @@ pub mod change;
 pub mod model;
 
 use fleetune_shared::registry::{
-    ModelName, ModelRef, ModelVersion, VersionChoice, VersionId, WeightsKey,
+    GateDecision, ModelName, ModelRef, ModelVersion, Promotion, VersionChoice, VersionId,
+    WeightsKey,
 };
 use fleetune_shared::{ArtifactFile, BlobHash};
 use imbl::OrdMap;
@@ -106,6 +107,13 @@ impl Registry {
             }
             None => Err(missing(format!("model `{name}` has no version {number}"))),
         }
+    }
+
+    /// Returns the outcome that a decision about the version `to` of a model would have now.
+    #[must_use]
+    pub fn promotion(&self, name: &ModelName, to: u64, decision: GateDecision) -> Promotion {
+        let current = self.models.get(name).and_then(|it| it.aliases.get(&decision.alias)).copied();
+        Promotion::of(decision, to, current)
     }
 
     /// Iterates over all versions, by name and number.

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use fleetune_shared::RequestId;
-use fleetune_shared::registry::{Alias, AliasMove, ModelFileSet, ModelVersion};
+use fleetune_shared::registry::{Alias, AliasMove, GateTest, ModelFileSet, ModelVersion};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
@@ -127,14 +127,21 @@ impl RegisteredModel {
         self.history.iter()
     }
 
-    /// Gives an alias the version `to`, or removes the alias. Only a real change enters the history.
-    pub(super) fn move_alias(&mut self, alias: Alias, to: Option<u64>, user: &str, at_ms: u64) {
+    /// Gives an alias the version `to`, or removes the alias. Only a real change enters the history,
+    /// with the `tests` that support it.
+    pub(super) fn move_alias(
+        &mut self,
+        (alias, to): (Alias, Option<u64>),
+        tests: Vec<GateTest>,
+        user: &str,
+        at_ms: u64,
+    ) {
         let from = match to {
             Some(number) => self.aliases.insert(alias.clone(), number),
             None => self.aliases.remove(&alias),
         };
         if from != to {
-            self.history.push_back(AliasMove { alias, from, to, user: user.into(), at_ms });
+            self.history.push_back(AliasMove { alias, from, to, user: user.into(), at_ms, tests });
         }
         if self.history.len() > ALIAS_MOVES_MAX {
             self.history.pop_front();

@@ -32,7 +32,7 @@ pub(in crate::state) struct StoredRegisterStage {
 impl RegisterStage {
     pub(super) fn into_stage(self) -> StageSpec {
         let Self { name, of, model, aliases, note } = self;
-        let work = StageWork::Register { spec: RegisterSpec { model, aliases, note } };
+        let work = StageWork::Register { spec: RegisterSpec { model, aliases, note, gate: None } };
         StageSpec { name, needs: vec![StageNeed { stage: of, role: None }], work }
     }
 }
@@ -45,6 +45,7 @@ pub(in crate::state) fn add_register_stages(
     for (name, pipeline) in pipelines {
         let Some(StoredRegisterStage { spec, end }) = stages.remove(name) else { continue };
         pipeline.spec.stages.push(spec.into_stage());
-        pipeline.stages.push(end.map_or(Stage::Waiting, |end| Stage::Registration { end }));
+        let ended = |end| Stage::Registration { end, promotions: Vec::new() };
+        pipeline.stages.push(end.map_or(Stage::Waiting, ended));
     }
 }

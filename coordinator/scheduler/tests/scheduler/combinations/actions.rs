@@ -47,6 +47,8 @@ pub(super) enum Action {
     Register,
     /// `model alias`, also with `--remove`.
     Alias,
+    /// `model promote` begins its tests, or gets their verdict.
+    Promote,
     /// A training or an evaluation of a version.
     UseVersion,
     RemoveVersion,
@@ -54,7 +56,7 @@ pub(super) enum Action {
 }
 
 /// Each action with its weight.
-pub(super) const ACTIONS: [(Action, usize); 25] = {
+pub(super) const ACTIONS: [(Action, usize); 26] = {
     use Action::*;
     [
         (Work, 50),
@@ -79,6 +81,7 @@ pub(super) const ACTIONS: [(Action, usize); 25] = {
         (Elect, 2),
         (Register, 10),
         (Alias, 4),
+        (Promote, 8),
         (UseVersion, 5),
         (RemoveVersion, 7),
         (RemoveModel, 3),
@@ -173,6 +176,7 @@ impl Action {
             Self::Elect => lab.gpus.elect(),
             Self::Register => lab.register(),
             Self::Alias => lab.change_alias()?,
+            Self::Promote => lab.promote()?,
             Self::UseVersion => lab.use_version()?,
             Self::RemoveVersion => {
                 let version = lab.draw_version()?;

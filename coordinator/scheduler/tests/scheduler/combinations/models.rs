@@ -14,7 +14,7 @@ use fleetune_shared::{
 
 use super::lab::Lab;
 use super::study::file;
-use crate::registry::{evaluation, version_of};
+use crate::registry::{decision, evaluation, version_of};
 use crate::scenario::{asks, of};
 
 const NAMES: [&str; 2] = ["tone", "qtype"];
@@ -26,6 +26,8 @@ pub(super) struct Models {
     versions: BTreeMap<VersionId, ModelVersion>,
     aliases: BTreeMap<(ModelName, &'static str), u64>,
     last_numbers: BTreeMap<ModelName, u64>,
+    /// Promotion whose tests run: the candidate, the alias, and its version when they began.
+    promoting: Option<(VersionId, &'static str, Option<u64>)>,
     /// Stored files. Each has one byte.
     disk: BTreeSet<BlobHash>,
     pub(super) met: BTreeSet<Case>,
@@ -42,9 +44,11 @@ pub(super) enum Case {
     WeightsStayForVersion,
     WeightsStayForJob,
     WeightsAreFreed,
+    Promoted,
+    AliasMovesDuringTests,
 }
 
-pub(super) const CASES: [Case; 8] = {
+pub(super) const CASES: [Case; 10] = {
     use Case::*;
     [
         OutlivesFilesOfItsJob,
@@ -55,6 +59,8 @@ pub(super) const CASES: [Case; 8] = {
         WeightsStayForVersion,
         WeightsStayForJob,
         WeightsAreFreed,
+        Promoted,
+        AliasMovesDuringTests,
     ]
 };
 
@@ -115,6 +121,26 @@ impl Lab {
             Some(number) => self.models.aliases.insert(key, number),
             None => self.models.aliases.remove(&key),
         };
+        Some(())
+    }
+
+    /// Begins a promotion, or ends the one that has begun. Any other actions come between.
+    pub(super) fn promote(&mut self) -> Option<()> {
+        let Some((id, alias, from)) = self.models.promoting.take() else {
+            let (id, alias) = (self.draw_version()?, ALIASES[self.draw(ALIASES.len())]);
+            let from = self.models.aliases.get(&(id.name.clone(), alias)).copied();
+            self.models.promoting = Some((id, alias, from));
+            return Some(());
+        };
+        let (key, passed) = ((id.name.clone(), alias), self.draw(4) > 0);
+        let now = self.models.aliases.get(&key).copied();
+        let is_possible = self.models.versions.contains_key(&id) && now != Some(id.number);
+        let outcome = self.fleet().promote("ann", id.clone(), decision(alias, from, passed));
+        assert_eq!(outcome.is_ok(), is_possible && passed && now == from, "{id}: {outcome:?}");
+        self.models.met.extend((now != from).then_some(Case::AliasMovesDuringTests));
+        outcome.ok()?;
+        self.models.met.insert(Case::Promoted);
+        self.models.aliases.insert(key, id.number);
         Some(())
     }
 

@@ -2,6 +2,7 @@
 
 mod changes;
 mod log;
+mod promotion;
 mod removal;
 
 use fleetune_scheduler::registry::removal::{removal as plan_removal, selected};
@@ -9,8 +10,13 @@ use fleetune_scheduler::retention::judges::JudgesInUse;
 use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
-use fleetune_shared::registry::{ModelFileSet, ModelVersion, RemoveModelReply, VersionOrigin};
-use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, EvalSpec, JobSpec, RequestId, Work};
+use fleetune_shared::registry::{
+    GateDecision, GateDemand, GateTest, ModelFileSet, ModelVersion, RemoveModelReply, VersionId,
+    VersionOrigin,
+};
+use fleetune_shared::{
+    ArtifactFile, BlobHash, ByteSize, EvalSpec, JobId, JobSpec, RequestId, Work,
+};
 
 use crate::scenario::{Fleet, model, needs};
 
@@ -61,6 +67,20 @@ pub(crate) fn evaluation(version: &ModelVersion) -> JobSpec {
     JobSpec { work: Work::Eval(eval), inputs: version.weights.inputs(), ..needs(1.0) }
 }
 
+/// Returns the findings of a leader, with one test against the version `from`.
+pub(crate) fn decision(alias: &str, from: Option<u64>, passed: bool) -> GateDecision {
+    let test = GateTest {
+        data: "test.csv".into(),
+        demand: GateDemand::Better,
+        passed,
+        candidate: JobId(1),
+        incumbent: JobId(2),
+        change: None,
+        obstacle: None,
+    };
+    GateDecision { alias: alias.parse().unwrap(), from, tests: vec![test] }
+}
+
 impl Fleet {
     fn registry(&self) -> &Registry {
         Registry::of(&self.state)
@@ -108,6 +128,16 @@ impl Fleet {
     ) -> Result<(), String> {
         let (name, alias) = (name.parse().unwrap(), alias.parse().unwrap());
         self.change_registry(RegistryChange::SetAlias { name, alias, number, editor: editor(user) })
+    }
+
+    pub(crate) fn promote(
+        &mut self,
+        user: &str,
+        VersionId { name, number }: VersionId,
+        decision: GateDecision,
+    ) -> Result<(), String> {
+        let (decision, editor) = (Box::new(decision), editor(user));
+        self.change_registry(RegistryChange::Promote { name, number, decision, editor })
     }
 
     pub(crate) fn remove_models(
