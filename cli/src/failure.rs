@@ -20,6 +20,9 @@ use serde_json::{Value, json};
 /// Exit status of a refused agent or a removed coordinator (`EX_CONFIG` in `sysexits.h`).
 pub(crate) const REFUSED: u8 = 78;
 
+/// Exit status if a version does not pass the gate of an alias.
+pub(crate) const NOT_PROMOTED: u8 = 3;
+
 // Hints of recipe errors for scripts. `key_hint` replaces them for people.
 pub(crate) const ALL_KEYS_HINT: &str = "`fleetune schema` lists every key";
 pub(crate) const MISSING_KEY_HINT: &str = "add it to the recipe";

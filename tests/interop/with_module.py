@@ -170,6 +170,9 @@ class Module(unittest.TestCase):
         self.assertEqual([prod, model.version("prod"), model.version(), FLEET.version("moved")], [first, second, second, second])
         self.assertIn(("moved", {"old": 1, "prod": 2}), [(it["name"], it["aliases"]) for it in FLEET.models()])
         self.assertEqual(FLEET.models(user="nobody"), [])
+        rows = [{"question": "Is snow white?", "answer": "yes"}]
+        self.assertEqual(model.promote("prod", second, better_on=rows)["outcome"], "unchanged")
+        self.assertEqual(model.promote("prod", first, better_on=rows, max_new_tokens=2)["outcome"], "rejected")
 
         self.assertIn("has the alias `old`", self.error(first.remove).message)
         model.remove_alias("old")

@@ -133,6 +133,7 @@ pub(crate) const ERROR_CODES: Section = Section::text(
 | `unavailable` | No coordinator answers. |
 | `out_of_memory`, `diverged`, `machine`, `hung` | A run on this machine ended in this way. |
 | `job_failed`, `cancelled` | The job that `--wait` waited for ended in this way. |
+| `not_promoted` | The pipeline that `--wait` waited for has registered its result, but an alias stays where it was. The exit status is 3. |
 | `timeout` | A command has waited for as long as `--timeout` allows. The exit status is 124. |
 | `exhausted` | A limit was reached, such as a full disk. |
 | `io`, `corrupt` | A local file cannot be used, or a file is damaged. |

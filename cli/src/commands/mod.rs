@@ -122,7 +122,9 @@ impl Command {
                 | Self::Estimate(_)
                 | Self::Bench(_)
                 | Self::Adapters(_)
-                | Self::Model(results::model::Model::Register(_))
+                | Self::Model(
+                    results::model::Model::Register(_) | results::model::Model::Promote(_)
+                )
                 | Self::Merge(_)
                 | Self::MergeModels(_)
                 | Self::Export(_)

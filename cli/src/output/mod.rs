@@ -107,7 +107,10 @@ pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
     Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve, sweep_curve,
 };
-pub(crate) use models::{ModelList, ModelTables, RemovedVersions, disclosure, version_json};
+pub(crate) use models::{
+    ModelList, ModelTables, PromotionJson, RemovedVersions, disclosure, promotion_lines,
+    version_json,
+};
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
 pub(crate) use progress::Progress;

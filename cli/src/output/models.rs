@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use fleetune_card::figures::figure;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::registry::{Alias, ModelLine, ModelName, ModelView, TestScores, VersionLine};
+use fleetune_shared::registry::{
+    Alias, GateTest, ModelLine, ModelName, ModelView, Promotion, TestScores, VersionLine,
+};
 use fleetune_shared::{ArtifactKind, JobId};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,6 +22,13 @@ pub(crate) fn disclosure(access: &str) -> String {
         "every user of the fleet {access}, and read its prompt format, recipe, configuration and \
          scores; rows, sample answers, logs and secrets stay private"
     )
+}
+
+/// Returns the outcome of a promotion, and a line for each of its tests.
+pub(crate) fn promotion_lines(promotion: &Promotion) -> Vec<String> {
+    let tests =
+        promotion.tests.iter().map(|test| format!("  {}", sanitize_line(&test.to_string())));
+    [promotion.summary()].into_iter().chain(tests).collect()
 }
 
 /// Table of models.
@@ -87,6 +96,7 @@ impl ModelTables<'_> {
             to: it.to,
             user: &it.user,
             time: iso(it.at_ms),
+            tests: &it.tests,
         });
         let versions = versions.iter().map(|it| version_json(name, it)).collect();
         to_json(&ModelJson {
@@ -158,7 +168,12 @@ impl ModelTables<'_> {
                 local_time(moved.at_ms).into(),
             ]);
         }
-        (!self.0.history.is_empty()).then(|| table.text(""))
+        let evidence = self.0.history.iter().flat_map(|moved| {
+            let (alias, to) = (&moved.alias, number(moved.to));
+            moved.tests.iter().map(move |test| sanitize_line(&format!("{alias} to {to}: {test}")))
+        });
+        let lines = Vec::from_iter([table.text("")].into_iter().chain(evidence));
+        (!self.0.history.is_empty()).then(|| lines.join("\n"))
     }
 }
 
@@ -229,6 +244,7 @@ pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
 pub(crate) const MODELS: Section = Section::of::<ModelLineJson<'_>>("## Registered models");
 pub(crate) const MODEL: Section = Section::of::<ModelJson<'_>>("### One model");
 pub(crate) const VERSION: Section = Section::of::<VersionJson<'_>>("### A version");
+pub(crate) const PROMOTION: Section = Section::of::<PromotionJson<'_>>("### A promotion");
 pub(crate) const REMOVED_VERSIONS: Section =
     Section::of::<RemovedVersions<'_>>("### Removed versions");
 
@@ -276,6 +292,15 @@ struct MoveJson<'a> {
     to: Option<u64>,
     user: &'a str,
     time: String,
+    /// [The evidence](#a-promotion) of a move through a gate.
+    tests: &'a [GateTest],
+}
+
+/// `model promote` prints this object, also when its exit status is 3.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PromotionJson<'a> {
+    #[serde(flatten)]
+    pub(crate) promotion: &'a Promotion,
 }
 
 /// `model register` prints this object.

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ._arguments import Recipe, absolute, options, prompt_words, recipe_input
-from ._program import Program
+from ._arguments import Recipe, absolute, options, prompt_words, recipe_input, timeout_option
+from ._program import NOT_PROMOTED, Program
 from ._records import Record
-from ._tables import Data, temporary_tables
+from ._tables import Data, Tables, temporary_tables
 
 
 @dataclass(frozen=True)
@@ -38,12 +38,38 @@ class Model:
 
         Requests and jobs that have begun keep the version that they have.
         """
+        facts = self._program.value(["model", "alias", "--", self._reference(version), alias])
+        return ModelVersion(self.name, facts["aliases"][alias], self._program)
+
+    def promote(
+        self,
+        alias: str,
+        version: ModelVersion | int | str,
+        *,
+        better_on: Data | None = None,
+        no_worse_on: Data | None = None,
+        recipe: Recipe | None = None,
+        timeout: float | None = None,
+        **flags: object,
+    ) -> Record:
+        """Moves an alias to `version` only if tests support that, and returns the `outcome` with its `tests`.
+
+        `better_on` and `no_worse_on` each take a dataset, or a list of paths. A rejection raises no error.
+        `flags` are those of `fleetune model promote`.
+        """
+        with temporary_tables() as tables:
+            name, stdin = (None, b"") if recipe is None else recipe_input(recipe, tables)
+            files = {key: file_names(data, f"`{key}`", tables) for key, data in [("better_on", better_on), ("no_worse_on", no_worse_on)]}
+            words = [*options(recipe=name, **files, **flags), *timeout_option(timeout), "--", self._reference(version), alias]
+            promotion: Record = self._program.value(["model", "promote", *words], stdin, statuses=(0, NOT_PROMOTED))
+        return promotion
+
+    def _reference(self, version: ModelVersion | int | str) -> str:
         if isinstance(version, ModelVersion):
             if version.name != self.name:
                 raise ValueError(f"{version} is not a version of model `{self.name}`")
             version = version.number
-        facts = self._program.value(["model", "alias", "--", f"{self.name}@{version}", alias])
-        return ModelVersion(self.name, facts["aliases"][alias], self._program)
+        return f"{self.name}@{version}"
 
     def remove_alias(self, alias: str) -> None:
         """Removes an alias. Its version stays."""
@@ -102,6 +128,15 @@ class ModelVersion:
         Raises `Error` while an alias or unfinished work uses it, and without `yes` while it is being served.
         """
         return removal(self.reference, self._program, dry_run=dry_run, yes=yes)
+
+
+def file_names(data: Data | None, what: str, tables: Tables) -> list[str]:
+    """Returns the name of a dataset, or the names in a list of paths."""
+    if data is None:
+        return []
+    items: list[object] = list(data) if isinstance(data, (list, tuple)) else []
+    paths = [os.fspath(item) for item in items if isinstance(item, (str, os.PathLike))]
+    return paths if paths and len(paths) == len(items) else [tables.name(data, what)]
 
 
 def shown_version(reference: str, program: Program) -> Record:

@@ -18,6 +18,8 @@ from typing import IO, Any
 NAME = "fleetune"
 # Exit status of a command that Ctrl-C ended.
 INTERRUPTED = 130
+# Exit status of `model promote` if the alias stays.
+NOT_PROMOTED = 3
 # Time that an interrupted command gets to end before it is killed.
 GRACE_SECONDS = 5
 
@@ -65,14 +67,14 @@ class Program:
     variables: Mapping[str, str] = field(repr=False)
     progress: bool
 
-    def value(self, words: Sequence[str], stdin: bytes = b"") -> Any:
-        """Runs a command that prints one value, and returns it."""
-        values = self.values(words, stdin)
+    def value(self, words: Sequence[str], stdin: bytes = b"", *, statuses: Sequence[int] = (0,)) -> Any:
+        """Runs a command that prints one value, and returns it. An exit status outside `statuses` is an error."""
+        values = self.values(words, stdin, statuses=statuses)
         if len(values) != 1:
             raise Error("usage", f"the command printed {len(values)} JSON values, expected 1")
         return values[0]
 
-    def values(self, words: Sequence[str], stdin: bytes = b"") -> list[Any]:
+    def values(self, words: Sequence[str], stdin: bytes = b"", *, statuses: Sequence[int] = (0,)) -> list[Any]:
         """Runs a command, and returns all values that it printed."""
         # With files for these two, only stderr has to be read while the command runs.
         with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as sink:
@@ -84,7 +86,7 @@ class Program:
         if status in (INTERRUPTED, -signal.SIGINT):
             raise KeyboardInterrupt
         values, rest = parse_values(output)
-        if status != 0:
+        if status not in statuses:
             raise error_of(values, status, last_note)
         if rest:
             raise Error("usage", f"the command printed text that is not JSON: {rest[:80]!r}", "run it in a shell")

@@ -3,6 +3,7 @@
 mod asking;
 mod clones;
 mod generation;
+mod promotion;
 mod registration;
 mod reruns;
 mod reward_models;

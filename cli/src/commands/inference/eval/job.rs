@@ -9,7 +9,7 @@ use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
-use fleetune_shared::{Artifact, InputRole, JobSpec, Notice, Recipe, Submission};
+use fleetune_shared::{Artifact, Input, InputRole, JobSpec, Notice, Recipe, Submission};
 use fleetune_train::tasks::TaskSet;
 use fleetune_train::tasks::first_rows::limit_notice;
 use fleetune_train::tasks::images::tasks_have_images;
@@ -147,46 +147,9 @@ impl Eval {
             }
         }
         let training = Box::pin(self.choose_job_tools(&client, subject, request, output)).await?;
-        let (trained, format) = subject.prompting(&client, scratch).await?;
-        if request.has_plain_text(&trained)? {
-            let of_training = if request.needs_text_of_training() {
-                Box::pin(subject.text_reading(&client)).await?
-            } else {
-                TextReading::default()
-            };
-            request.read_text_like(of_training, &trained)?.iter().for_each(|it| output.notice(it));
-        }
-        let rows = request.fit_to_rows(&trained, |text| output.warn(&sanitize_line(text)))?;
-        if let Subject::Named(_) = subject
-            && let Some(folder) = Box::pin(later_prompts(context, &subject.reference())).await?
-        {
-            leave_out_learned(&folder, (&rows, &trained), &mut request.options)?;
-        }
-        let tasks = TaskSet::preview(&rows, &trained, &request.options)?;
-        for note in tasks.notes() {
-            output.notice(&Notice::from_line(note));
-        }
-        if let Some(notice) = limit_notice(&tasks)? {
-            output.notice(&notice);
-        }
-        request.try_tools(&tasks, submitter)?;
-        let mut weights = EvalWeights { scorer_inputs, ..subject.weights()? };
-        weights.files.extend(format);
-        let result_of = weights.measured.result_of;
-        if let Some(id) = result_of.filter(|_| !weights.is_adapter && !self.keys.no_base) {
-            output.note(&format!(
-                "job {id} made a whole model, so its base is not measured; `fleetune eval \
-                 job:{id} --data FILE --base NAME` measures both on this machine"
-            ));
-        }
-        if tasks_have_images(&tasks) {
-            let Vision { tower, processor } = Box::pin(subject.vision(&client)).await?;
-            let keys = request.options.recipe.as_ref().map(Recipe::image_options);
-            let processor = processor.with(&keys.unwrap_or_default());
-            let processor = processor.map_err(|why| Failure::new("input", why))?;
-            weights.measured.visions.push(Vision { tower, processor });
-        }
-        let spec = request.job((&rows, &tasks), weights, submitter, scratch)?;
+        let job = request.job_of(context, (subject, scorer_inputs), submitter, (scratch, output));
+        let (spec, tasks) = Box::pin(job).await?;
+        let result_of = stored.map(|it| it.job.id);
         if let Some(training) = training.filter(|it| needs_removed_code(&spec, it)) {
             submitter.removed_training = Some(training.id);
         }
@@ -221,6 +184,61 @@ impl Eval {
         request.choose_tools()?;
         request.lacking_tools(had_tools, NAME_TOOLS).iter().for_each(|text| output.note(text));
         Ok(training)
+    }
+}
+
+impl EvalRequest {
+    /// Returns the job, without a name, that evaluates some weights with the chosen scorers and tools, and a
+    /// preview of its rows. `scorer_inputs` are those of [`EvalWeights`].
+    pub(super) async fn job_of(
+        &mut self,
+        context: &Context,
+        (subject, scorer_inputs): (&Subject, Option<Vec<Input>>),
+        submitter: &mut Submitter,
+        (scratch, output): (&Path, &Output),
+    ) -> Result<(JobSpec, TaskSet), Failure> {
+        let client = context.client()?;
+        let (trained, format) = subject.prompting(&client, scratch).await?;
+        if self.has_plain_text(&trained)? {
+            let of_training = if self.needs_text_of_training() {
+                Box::pin(subject.text_reading(&client)).await?
+            } else {
+                TextReading::default()
+            };
+            self.read_text_like(of_training, &trained)?.iter().for_each(|it| output.notice(it));
+        }
+        let rows = self.fit_to_rows(&trained, |text| output.warn(&sanitize_line(text)))?;
+        if let Subject::Named(_) = subject
+            && let Some(folder) = Box::pin(later_prompts(context, &subject.reference())).await?
+        {
+            leave_out_learned(&folder, (&rows, &trained), &mut self.options)?;
+        }
+        let tasks = TaskSet::preview(&rows, &trained, &self.options)?;
+        for note in tasks.notes() {
+            output.notice(&Notice::from_line(note));
+        }
+        if let Some(notice) = limit_notice(&tasks)? {
+            output.notice(&notice);
+        }
+        self.try_tools(&tasks, submitter)?;
+        let mut weights = EvalWeights { scorer_inputs, ..subject.weights()? };
+        weights.files.extend(format);
+        let result_of = weights.measured.result_of;
+        if let Some(id) = result_of.filter(|_| !weights.is_adapter && !self.keys.no_base) {
+            output.note(&format!(
+                "job {id} made a whole model, so its base is not measured; `fleetune eval \
+                 job:{id} --data FILE --base NAME` measures both on this machine"
+            ));
+        }
+        if tasks_have_images(&tasks) {
+            let Vision { tower, processor } = Box::pin(subject.vision(&client)).await?;
+            let keys = self.options.recipe.as_ref().map(Recipe::image_options);
+            let processor = processor.with(&keys.unwrap_or_default());
+            let processor = processor.map_err(|why| Failure::new("input", why))?;
+            weights.measured.visions.push(Vision { tower, processor });
+        }
+        let spec = self.job((&rows, &tasks), weights, submitter, scratch)?;
+        Ok((spec, tasks))
     }
 }
 

@@ -1,5 +1,6 @@
 //! `fleetune model …`.
 
+mod promote;
 mod register;
 mod remove;
 mod upload;
@@ -25,6 +26,7 @@ use crate::output::{ModelList, ModelTables, sanitize_line};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Model {
     Register(register::Register),
+    Promote(Box<promote::Promote>),
     Alias(SetAlias),
     /// List the registered models, by name.
     List {
@@ -47,7 +49,7 @@ pub(crate) enum Model {
 /// Move an alias to a version, or remove the alias.
 ///
 /// The next request or job that names the alias gets that version. Requests and jobs that have begun
-/// keep theirs. The model's owner and admins can do this.
+/// keep theirs. The model's owner and admins can do this. `model promote` tests the version first.
 #[derive(Debug, Args)]
 pub(crate) struct SetAlias {
     /// The version, such as qtype@2; with --remove, the model
@@ -64,6 +66,7 @@ impl Model {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self::Register(register) => register.run(context),
+            Self::Promote(promote) => promote.run(context),
             Self::Alias(alias) => block_on(alias.run(context)),
             Self::List { length, user } => block_on(list(context, length, &user)),
             Self::Show { model, length } => block_on(show(context, &model, length)),
@@ -75,6 +78,15 @@ impl Model {
 /// Returns the user's name for a coordinator without logins, which does not know the caller.
 fn named_user(client: &Client) -> String {
     if client.is_identified() { String::new() } else { own_user() }
+}
+
+/// Refuses a name without `@`, which would move an alias to whichever version is the newest.
+fn require_version(ModelRef { name, choice }: &ModelRef) -> Result<(), Failure> {
+    if choice.is_some() {
+        return Ok(());
+    }
+    Err(Failure::usage(&format!("`{name}` names no version"))
+        .hint(format!("write {name}@NUMBER, or {name}@latest for the newest")))
 }
 
 async fn list(context: &Context, length: Length, user: &UserFilter) -> Result<(), Failure> {
@@ -115,10 +127,8 @@ async fn show(context: &Context, model: &ModelRef, length: Length) -> Result<(),
 impl SetAlias {
     async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { target: version, alias, remove } = self;
-        let name = version.name.clone();
-        if version.choice.is_none() && !remove {
-            return Err(Failure::usage(&format!("`{name}` names no version"))
-                .hint(format!("write {name}@NUMBER, or {name}@latest for the newest")));
+        if !remove {
+            require_version(&version)?;
         }
         let client = context.client()?;
         let request =

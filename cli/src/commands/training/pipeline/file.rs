@@ -7,7 +7,7 @@ use fleetune_shared::recipe::{OneOrMany, read_values_with};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::register::RegisterFile;
+use super::register::{GateFile, RegisterFile};
 use crate::Failure;
 use crate::commands::inference::eval::EvalKeys;
 use crate::recipe::{Changes, RecipeText, sets_text};
@@ -52,6 +52,9 @@ pub(super) struct StageFile {
     pub(super) changes: Changes,
     /// Stages that must succeed first, besides those whose results are used.
     needs: Option<OneOrMany>,
+    /// Whether it is an evaluation for the gate of the last stage, which tests the alias's version too.
+    #[serde(skip)]
+    pub(super) is_of_gate: bool,
 }
 
 /// Trials of a sweep that an evaluation measures.
@@ -93,6 +96,16 @@ impl StageFile {
     /// Returns the recipe that the stage runs or sweeps.
     pub(super) fn recipe_source(&self) -> Option<&RecipeSource> {
         self.recipe.as_ref().or(self.sweep.as_ref())
+    }
+
+    /// Returns the evaluation of a `file` of the `last` stage's gate. It waits for the tests of that file among
+    /// the `others`, whose result it may then reuse.
+    fn of_gate(last: &RegisterFile, file: &GateFile, others: &[(String, Self)]) -> Self {
+        let (eval, of) = (Some(file.rows.clone()), Some(last.of.clone()));
+        let alike = others.iter().filter(|(_, it)| it.eval == eval && it.of == of);
+        let needs = Some(OneOrMany::Many(alike.map(|(name, _)| name.clone()).collect()));
+        let (options, scorers) = (last.options.clone(), last.scorers.clone());
+        Self { eval, of, needs, options, scorers, is_of_gate: true, ..Self::default() }
     }
 
     fn read(name: &str, mut keys: Value) -> Result<Self, Failure> {
@@ -173,7 +186,7 @@ fn is_text(path: &[&str], value: &Value) -> bool {
         ["name"]
         | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs" | "stop"] => true,
         ["stages", _, "system" | "fewshot_data" | "register" | "note"]
-        | ["stages", _, "alias", ..] => true,
+        | ["stages", _, "alias" | "better_on" | "no_worse_on", ..] => true,
         ["stages", _, "scorers", within @ ..] => sets_text("scorers", within, value),
         ["stages", _, "set" | "recipe" | "sweep", key, within @ ..] => {
             sets_text(key, within, value)
@@ -237,6 +250,18 @@ impl PipelineFile {
         }
         if read.is_empty() && register.is_none() {
             return Err(refused("`stages` is empty".into()));
+        }
+        if let Some(last) = &register {
+            for file in &last.gate {
+                if read.iter().any(|(other, _)| *other == file.stage) {
+                    return Err(refused(format!(
+                        "stage `{}`: it makes a stage `{}`, so rename the other stage of that name",
+                        last.name, file.stage
+                    )));
+                }
+                let stage = StageFile::of_gate(last, file, &read);
+                read.push((file.stage.clone(), stage));
+            }
         }
         Ok(Self { folder, name, stages: read, register })
     }
@@ -374,6 +399,9 @@ mod tests {
         for (stages, part) in [
             ("  a: {register: m}", "missing field `of`"),
             ("  a: {register: m, of: b, merge: b}", "unknown field `merge`"),
+            ("  a: {register: m, of: b, better_on: t}", "need exactly one `alias`"),
+            ("  a: {register: m, of: b, alias: p, limit: 9}", "`limit` needs `better_on`"),
+            ("  a-1: {recipe: x}\n  a: {register: m, of: b, alias: p, better_on: t}", "rename"),
             ("  a: {register: a/b, of: b}", "is not the name of a model"),
             ("  a: {register: m, of: b, alias: latest}", "always means the newest"),
             ("  a: {register: m, of: c}\n  b: {register: n, of: c}", "expected at most one"),
@@ -381,6 +409,18 @@ mod tests {
             let found = message(read(stages).unwrap_err());
             assert!(found.contains(part), "{found}");
         }
+    }
+
+    #[test]
+    fn each_file_of_a_gate_gets_a_stage_after_the_tests_of_that_file() {
+        let stages = "  t: {eval: new, of: s}\n  \
+                      k: {register: m, of: s, alias: p, better_on: new, no_worse_on: [a, 2026]}";
+        let file = read(stages).unwrap();
+        let line = |(name, it): &(String, StageFile)| {
+            format!("{name} {} {:?}", it.eval.as_ref().unwrap().display(), it.needs())
+        };
+        let lines = Vec::from_iter(file.stages[1..].iter().map(line));
+        assert_eq!(lines, ["k-1 new [\"t\"]", "k-2 a []", "k-3 2026 []"]);
     }
 
     #[test]

@@ -38,6 +38,7 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// are unchanged is not computed again. A last stage can register a result as a version of a model.
 ///
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
+/// It is 3 if the result is registered but not promoted.
 /// A stage that a time limit stops fails; if you run the pipeline again, its job continues.
 ///
 /// If the name is taken, the new pipeline becomes `NAME-2`, and NAME then means it, while

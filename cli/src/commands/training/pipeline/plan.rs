@@ -7,10 +7,12 @@ mod evaluation;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use fleetune_proto::client::registry::Models;
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::pipeline::recipe_of_stage;
 use fleetune_shared::recipe::settings::scorer::judge_names;
 use fleetune_shared::recipe::{Online, OverLength, RecipeKeys};
+use fleetune_shared::registry::VersionId;
 use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
     ArtifactKind, Device, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec,
@@ -92,6 +94,7 @@ pub(super) async fn plan(
             ));
         }
     }
+    let incumbent = Box::pin(incumbent_of(context, file)).await?;
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let mut planner = Planner {
@@ -99,6 +102,7 @@ pub(super) async fn plan(
             earlier: &planned,
             stage: &stage,
             folder: &file.folder,
+            incumbent: incumbent.as_ref().filter(|_| stage.is_of_gate),
             submitter,
             scratch,
             output: context.output,
@@ -155,12 +159,27 @@ pub(super) async fn plan(
             submitter.further_stages.trial_tests.push(tests);
         }
     }
-    let register = file.register.as_ref().map(|last| last.after(&planned)).transpose()?;
+    let from = incumbent.map(|it| it.number);
+    let register = file.register.as_ref().map(|last| last.after(&planned, from)).transpose()?;
     if let Some(last) = &file.register {
         context.output.note(&sanitize_line(&last.disclosure()));
     }
     let stages = planned.into_iter().map(|stage| stage.spec).chain(register).collect();
     Ok(PipelineSpec { name: file.name.clone(), user: String::new(), stages })
+}
+
+/// Returns the version that the gate of the last stage tests against; `None` without a gate, and for a new alias.
+async fn incumbent_of(
+    context: &Context,
+    file: &PipelineFile,
+) -> Result<Option<VersionId>, Failure> {
+    let Some(last) = file.register.as_ref().filter(|it| !it.gate.is_empty()) else {
+        return Ok(None);
+    };
+    let models = Models(&context.client()?).list().await?;
+    let model = models.into_iter().find(|it| it.name == last.model);
+    let number = model.and_then(|it| it.aliases.get(last.aliases.first()?).copied());
+    Ok(number.map(|number| VersionId { name: last.model.clone(), number }))
 }
 
 /// Names the stage in an error.
@@ -216,6 +235,8 @@ struct Planner<'a, 'b> {
     stage: &'a StageFile,
     /// Folder of the pipeline's file.
     folder: &'a Path,
+    /// Version that this evaluation of a gate tests too.
+    incumbent: Option<&'a VersionId>,
     submitter: &'b mut Submitter,
     scratch: &'a Path,
     output: Output,

@@ -1,10 +1,13 @@
 //! The stage of a pipeline's file that registers a result.
 
+use std::path::PathBuf;
+
 use fleetune_shared::recipe::OneOrMany;
-use fleetune_shared::registry::{Alias, ModelName};
+use fleetune_shared::registry::{Alias, GATE_TESTS_MAX, GateDemand, ModelName};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::commands::inference::eval::EvalKeys;
 use crate::commands::options::annotation::parse_note;
 use crate::output::disclosure;
 
@@ -17,6 +20,18 @@ struct RegisterKeys {
     alias: Option<OneOrMany>,
     #[serde(default)]
     note: String,
+    better_on: Option<OneOrMany>,
+    no_worse_on: Option<OneOrMany>,
+    scorers: Option<Vec<Value>>,
+}
+
+/// File on which the stage tests its version, before it moves its alias.
+#[derive(Debug)]
+pub(super) struct GateFile {
+    /// Name of the stage that evaluates the result on it.
+    pub(super) stage: String,
+    pub(super) demand: GateDemand,
+    pub(super) rows: PathBuf,
 }
 
 /// The stage, before the others have their order.
@@ -28,6 +43,11 @@ pub(super) struct RegisterFile {
     pub(super) model: ModelName,
     pub(super) aliases: Vec<Alias>,
     pub(super) note: String,
+    /// Empty for a stage without a gate.
+    pub(super) gate: Vec<GateFile>,
+    /// Options and scorers of the gate's evaluations.
+    pub(super) options: EvalKeys,
+    pub(super) scorers: Option<Vec<Value>>,
 }
 
 impl RegisterFile {
@@ -37,17 +57,44 @@ impl RegisterFile {
     pub(super) const FORM: &str =
         "write it as `{register: NAME, of: STAGE, alias: prod}`; it waits for all other stages";
 
-    pub(super) fn read(name: &str, keys: Value) -> Result<Self, String> {
+    pub(super) fn read(name: &str, mut keys: Value) -> Result<Self, String> {
         let invalid = |why: &dyn std::fmt::Display| format!("stage `{name}`: {why}");
-        let RegisterKeys { register, of, alias, note } =
+        let options = keys.as_object_mut().map(EvalKeys::take_from).unwrap_or_default();
+        let RegisterKeys { register, of, alias, note, better_on, no_worse_on, scorers } =
             serde_json::from_value(keys).map_err(|why| invalid(&why))?;
         let aliases = alias.iter().flat_map(OneOrMany::to_vec).map(Alias::try_from);
+        let aliases: Vec<Alias> = aliases.collect::<Result<_, _>>().map_err(|why| invalid(&why))?;
+        let mut gate = Vec::new();
+        for (demand, files) in [(GateDemand::Better, better_on), (GateDemand::NoWorse, no_worse_on)]
+        {
+            for rows in files.iter().flat_map(OneOrMany::to_vec) {
+                let stage = format!("{name}-{}", gate.len() + 1);
+                gate.push(GateFile { stage, demand, rows: rows.into() });
+            }
+        }
+        let setting =
+            options.keys().map(String::as_str).chain(scorers.as_ref().map(|_| "scorers")).next();
+        if let Some(key) = setting.filter(|_| gate.is_empty()) {
+            return Err(invalid(&format!("`{key}` needs `better_on` or `no_worse_on`")));
+        } else if !gate.is_empty() && aliases.len() != 1 {
+            return Err(invalid(&"`better_on` and `no_worse_on` need exactly one `alias`"));
+        } else if gate.len() > GATE_TESTS_MAX {
+            return Err(invalid(&format!(
+                "{} files, expected at most {GATE_TESTS_MAX}",
+                gate.len()
+            )));
+        }
+        let mut options = EvalKeys::read(options).map_err(|why| invalid(&why))?;
+        options.no_base = true;
         Ok(Self {
             name: name.to_owned(),
             of,
             model: register.parse().map_err(|why| invalid(&why))?,
-            aliases: aliases.collect::<Result<_, _>>().map_err(|why| invalid(&why))?,
+            aliases,
             note: parse_note(&note).map_err(|why| invalid(&why))?,
+            gate,
+            options,
+            scorers,
         })
     }
 

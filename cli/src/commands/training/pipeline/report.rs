@@ -14,11 +14,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::failure::NOT_PROMOTED;
 use crate::fleet::{logged_warnings, warn_of_incomparable_stages};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
     Colour, Field, Output, Show, Style, Table, describe_stopped, ending_colour, placement,
-    sanitize_line, scores, to_json,
+    promotion_lines, sanitize_line, scores, to_json,
 };
 
 /// Advice for a pipeline that was stopped or cancelled.
@@ -91,6 +92,9 @@ impl PipelineCard {
     /// Returns an error unless the ending of the pipeline [is a success](Ending::is_success).
     pub(super) fn require_success(&self) -> Result<(), Failure> {
         let failure = |message: String| Failure::new("job_failed", message);
+        if let Some(withheld) = self.pipeline.promotions.iter().find(|it| !it.has_alias()) {
+            return Err(Failure::new("not_promoted", withheld.summary()).status(NOT_PROMOTED));
+        }
         let lost = self.pipeline.lost_trials;
         match self.pipeline.ending {
             Some(ending) if ending.is_success() => Ok(()),
@@ -192,6 +196,8 @@ impl Show for PipelineCard {
             lines.push(format!("{done} done, {running} running, {waiting} waiting"));
             lines.extend(end_line(pipeline.expected_end, pipeline.end_note.as_deref(), now_ms()));
         }
+        let tested = self.pipeline.promotions.iter().filter(|it| !it.tests.is_empty());
+        lines.extend(tested.flat_map(promotion_lines));
         lines.join("\n")
     }
 
@@ -236,6 +242,9 @@ impl Show for PipelineCard {
 ///
 /// `registered`: Only after a stage with `register`: its version, as `model:NAME@2`. That stage is
 /// the last, has no job, and is `reused` if the version existed.
+///
+/// `promotions`: Only after such a stage: [what became of each alias](#a-promotion). If one stays where
+/// it was, the stage and the pipeline have failed.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PipelineJson<'a> {
     #[serde(flatten)]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use fleetune_data::ModelFormat;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
+use fleetune_shared::pipeline::{GateStages, RegisterSpec, StageGate, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys};
@@ -18,7 +18,7 @@ use fleetune_train::preflight::prompts::write_whole_outline;
 use super::base::Base;
 use super::file::refused;
 use super::references::stage_of_rows;
-use super::register::RegisterFile;
+use super::register::{GateFile, RegisterFile};
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
 use crate::recipe::{ResolvedRecipe, TextReading, WITH_TASK_REWARD};
@@ -214,9 +214,13 @@ impl PlannedStage {
 }
 
 impl RegisterFile {
-    /// Returns the stage as it follows all `others`.
-    pub(super) fn after(&self, others: &[PlannedStage]) -> Result<StageSpec, Failure> {
-        let Self { name, of, model, aliases, note } = self;
+    /// Returns the stage as it follows all `others`. Its gate tests against the version `from`.
+    pub(super) fn after(
+        &self,
+        others: &[PlannedStage],
+        from: Option<u64>,
+    ) -> Result<StageSpec, Failure> {
+        let Self { name, of, model, aliases, note, gate, .. } = self;
         let invalid = |why: String| refused(format!("stage `{name}`: {why}"));
         let found = (0..).zip(others).find(|(_, stage)| stage.written_name == *of);
         let (index, source) =
@@ -228,8 +232,22 @@ impl RegisterFile {
                 "`{of}` has no weights to register, expected a training, a sweep or a merge"
             )));
         }
-        let spec =
-            RegisterSpec { model: model.clone(), aliases: aliases.clone(), note: note.clone() };
+        let pair = |file: &GateFile| {
+            let mut own = (0..).zip(others).filter(|(_, stage)| stage.written_name == file.stage);
+            Some(GateStages {
+                demand: file.demand,
+                candidate: own.next()?.0,
+                incumbent: own.next()?.0,
+            })
+        };
+        let tests = gate.iter().filter_map(pair).collect();
+        let gate = (!gate.is_empty()).then_some(StageGate { from, tests });
+        let spec = RegisterSpec {
+            model: model.clone(),
+            aliases: aliases.clone(),
+            note: note.clone(),
+            gate,
+        };
         let needs = vec![StageNeed { stage: index, role: None }];
         Ok(StageSpec { name: name.clone(), needs, work: StageWork::Register { spec } })
     }

@@ -100,6 +100,7 @@ fn models() -> Table {
             "newest evaluations whose scores a version keeps",
             count(shared::TESTS_PER_VERSION_MAX),
         )
+        .row("files on which one promotion is tested", count(shared::GATE_TESTS_MAX))
         .row("the card of a version, as JSON", size(coordinator::CARD_BYTES_MAX))
 }
 

@@ -12,6 +12,7 @@ use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
+use fleetune_shared::registry::VersionId;
 use fleetune_shared::trial_label::trial_label;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{
@@ -91,11 +92,46 @@ impl<'a> Planner<'a, '_> {
             // The coordinator lets the first test of each base measure it, unless the stage skips the base.
             request.keys.no_base |= trials.is_some();
             let text_readings = &if trials.is_some() { of } else { &parent.result }.text_readings;
+            self.inherit(&mut request, of)?;
+            let of_incumbent = self.incumbent.map(|id| (id, request.clone()));
             let spec = Box::new(self.evaluation(request, of, text_readings, files)?);
             let result = of.followed_by(ArtifactKind::Report, Vec::new());
             planned.push(Planned { trials, ..self.work(suffix, StageWork::Job { spec }, result) });
+            if let Some((id, request)) = of_incumbent {
+                planned.push(Box::pin(self.evaluation_of_version(context, id, request, of)).await?);
+            }
         }
         Ok(planned)
+    }
+
+    /// Gives a request the scorers, the tools and the few-shot rows of the training behind a result.
+    fn inherit(&self, request: &mut EvalRequest, of: &StageResult) -> Result<(), Failure> {
+        request.score_with(self.scoring(&of.scoring)?);
+        request.tools = DefaultTools::of(&of.recipe, CodeSource::Folder(of.scoring.folder.clone()));
+        request.choose_tools()?;
+        let of_training = || (of.training_files.clone(), of.training_file_options.clone());
+        request.examples.get_or_insert_with(of_training);
+        Ok(())
+    }
+
+    /// Returns the stage that evaluates a version with the `request` for the result `of`. It needs no other stage.
+    async fn evaluation_of_version(
+        &mut self,
+        context: &Context,
+        id: &VersionId,
+        mut request: EvalRequest,
+        of: &StageResult,
+    ) -> Result<Planned, Failure> {
+        fetch_encoders(&mut request.options, &self.output)?;
+        let scratch = new_folder(self.scratch)?;
+        let job = request.job_of_version(context, id, self.submitter, (&scratch, &self.output));
+        Ok(Planned {
+            suffix: Some(format!("v{}", id.number)),
+            needs: Vec::new(),
+            work: StageWork::Job { spec: Box::new(Box::pin(job).await?) },
+            result: of.followed_by(ArtifactKind::Report, Vec::new()),
+            trials: None,
+        })
     }
 
     /// Refuses the test of a sweep's best trial if it cannot know that trial's tools.
@@ -166,18 +202,16 @@ impl<'a> Planner<'a, '_> {
         files: Vec<InputFile>,
     ) -> Result<JobSpec, Failure> {
         let is_base = self.stage.is_of_bases();
-        request.score_with(self.scoring(&of.scoring)?);
-        request.tools = DefaultTools::of(&of.recipe, CodeSource::Folder(of.scoring.folder.clone()));
-        request.choose_tools()?;
         let had_tools = !is_base && of.recipe.tools().is_some();
         if let Some(text) = request.lacking_tools(had_tools, "name them with `tools`")
             && self.warned.insert(format!("{}: {text}", self.name))
         {
             self.output.note(&sanitize_line(&format!("stage `{}`: {text}", self.name)));
         }
-        let of_training = || (of.training_files.clone(), of.training_file_options.clone());
-        request.examples.get_or_insert_with(of_training);
         if request.has_plain_text(&of.prompting)? {
+            if self.stage.is_of_gate {
+                return Err(refused("a gate tests answers, and plain text has none".into()));
+            }
             if !request.reads_text_alike(text_readings, &of.prompting)? {
                 let or_each = if is_base {
                     ""
