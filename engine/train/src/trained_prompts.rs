@@ -1,5 +1,6 @@
 //! Hashes of the prompts that weights were trained on, by which an evaluation finds leaked test rows.
 //! From version 0.6.0, each image is among them as a prompt of its own.
+//! From version 0.9.0, so is the [mark](PromptId::held_out) of each prompt that `test_split_size` has held out.
 //!
 //! ```text
 //!   magic │ 1 if prompts are missing, or else 0 │ for each stage: salt, count (u32), sorted hashes
@@ -13,7 +14,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::sets::later_split::EarlierPrompts;
 use fleetune_data::sets::overlap::{Overlap, RowIds};
+use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::registry::WITHHELD_PROMPTS;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
@@ -58,7 +61,24 @@ fn salted(salt: &[u8; 32], prompt: PromptId) -> ShortHash {
     std::array::from_fn(|i| hash.as_bytes()[i])
 }
 
+/// Returns whether a run holds out training rows, follows the splits of earlier stages and records its own.
+pub(crate) fn shares_split(recipe: &Recipe) -> bool {
+    matches!(recipe.data.held_out, HeldOut::Part(_) | HeldOut::Rows(_))
+        && EvalDefaults::of(recipe.keys().edition()).leaves_out_trained_rows
+}
+
+impl EarlierPrompts for TrainedPrompts {
+    fn contains(&self, prompt: PromptId) -> bool {
+        self.has(prompt)
+    }
+}
+
 impl TrainedPrompts {
+    /// Reads those that the split of a run follows.
+    pub(crate) fn before_split(order: &TrainOrder, recipe: &Recipe) -> Result<Self> {
+        Ok(if shares_split(recipe) { Self::before(order, recipe)?.0 } else { Self::default() })
+    }
+
     /// Reads those of the weights that a run starts from, as [`Self::read_for`] does.
     pub(crate) fn before(order: &TrainOrder, recipe: &Recipe) -> Result<(Self, Option<Notice>)> {
         let weights = order.init_adapter.as_deref().into_iter().chain([order.model.as_path()]);

@@ -13,13 +13,15 @@
 //!
 //! Roles, surrounding white space and the default system message do not count, so a question is the
 //! same as a text and as a message. Without a chat template, that message and Alpaca's preamble are a
-//! part of the text. Results store hashes of these values, so the rules must not change.
+//! part of the text, except for `init`'s list of classes, which grows from stage to stage. Results store
+//! hashes of these values, so the rules must not change.
 //!
 //! A template can put the white space around a cell inside the prompt, so a row has two [`PromptIds`].
 
 use std::borrow::Cow;
 
 use fleetune_images::image::Image;
+use fleetune_spec::labels::ClassList;
 use serde_json::{Map, Value, json};
 
 use super::asked::{RowReader, TaskRow};
@@ -37,7 +39,7 @@ pub struct PromptId(pub u64);
 /// Identities of a row's prompt. They are equal for most rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PromptIds {
-    /// That of the row with trimmed cells, which splits compare and results store.
+    /// That of the row with trimmed cells and without a list of classes, which splits compare and results store.
     pub trimmed: PromptId,
     /// That of the row as its file has it, which results of the first edition store.
     pub written: PromptId,
@@ -50,7 +52,9 @@ impl PromptIds {
         let written = PromptId::of_task(task)?;
         // A row that is valid only as written has one identity.
         let trimmed = with_trimmed_cells(row).and_then(|row| reader.read_task(&row).ok());
-        let trimmed = trimmed.as_ref().and_then(PromptId::of_task).unwrap_or(written);
+        let task = trimmed.as_ref().unwrap_or(task);
+        let trimmed = PromptId::unlisted_task(task).or_else(|| PromptId::of_task(task));
+        let trimmed = trimmed.unwrap_or(written);
         Some(Self { trimmed, written })
     }
 
@@ -107,6 +111,40 @@ impl PromptId {
                 None => row.question.as_ref().map(Self::of_question),
             },
         }
+    }
+
+    /// Returns the value by which a result records that it has held this prompt out.
+    #[must_use]
+    pub fn held_out(self) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("fleetune held-out prompt");
+        Self::of_hasher(hasher.update(&self.0.to_le_bytes()))
+    }
+
+    /// Returns that of a prompt in plain text without the list of classes that begins it; `None` for other rows.
+    pub(crate) fn unlisted(sample: &Sample) -> Option<Self> {
+        match sample {
+            Sample::Text { prompt, .. }
+            | Sample::Literal { prompt, .. }
+            | Sample::Prompt(Question::Text(prompt) | Question::Literal(prompt)) => {
+                Self::unlisted_text(prompt)
+            }
+            _ => None,
+        }
+    }
+
+    fn unlisted_task(task: &TaskRow) -> Option<Self> {
+        let TaskRow::Asked(row, _) = task else { return None };
+        match (row.example.as_ref().and_then(Example::sample), &row.question) {
+            (Some(sample), _) => Self::unlisted(sample),
+            (None, Some(Question::Text(text) | Question::Literal(text))) => {
+                Self::unlisted_text(text)
+            }
+            (None, _) => None,
+        }
+    }
+
+    fn unlisted_text(text: &str) -> Option<Self> {
+        ClassList::after_instruction(text).map(|rest| Self::of_texts([rest]))
     }
 
     /// Returns that of an image under any prompt, by the bytes of its file.
@@ -298,6 +336,20 @@ mod tests {
         assert_eq!(padded.trimmed, bare.written);
         assert_eq!(padded.written, PromptId::of_texts(["Text:  a b \nAnswer:"]));
         assert_ne!(other.trimmed, bare.trimmed);
+    }
+
+    #[test]
+    fn a_longer_list_of_classes_leaves_a_plain_prompt_the_same() {
+        let [short, long] = ["a, b", "a, b, c"].map(|list| {
+            let system_prompt = Some(ClassList::instruction(list, false));
+            let prompting = Prompting { system_prompt, ..Prompting::default() };
+            let reader = RowReader::new(&prompting, false).unwrap();
+            let row = json!({"prompt": "Calm?", "completion": "a"});
+            let row = row.as_object().unwrap();
+            PromptIds::of_row(&reader, row, &reader.read_task(row).unwrap()).unwrap()
+        });
+        assert_eq!(short.trimmed, long.trimmed);
+        assert_ne!(short.written, long.written);
     }
 
     #[test]

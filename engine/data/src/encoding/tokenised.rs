@@ -59,11 +59,13 @@ struct Parsed {
 
 fn tokenised(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<(PromptIds, Tokenised)> {
     let mut samples = Vec::with_capacity(lines.len());
-    let learns_all_turns = encoder.is_some_and(|it| it.reading.rules().settings().mends_rows);
+    let mends_rows = encoder.is_some_and(|it| it.reading.rules().settings().mends_rows);
     let mut take = |(line, trimmed): Waiting| {
         let written = PromptId::of(&line.samples[0]);
+        let trimmed =
+            trimmed.or_else(|| PromptId::unlisted(&line.samples[0]).filter(|_| mends_rows));
         let id = PromptIds { trimmed: trimmed.unwrap_or(written), written };
-        let may_have_turns = learns_all_turns && line.kind.is_single();
+        let may_have_turns = mends_rows && line.kind.is_single();
         let chat = if may_have_turns { Chat::of(&line.samples[0]) } else { None };
         samples.extend(line.samples);
         Parsed { id, kind: line.kind, chat }

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use fleetune_spec::recipe::{DataSettings, HeldOut};
-use fleetune_spec::{DataFiles, ModelSpec};
+use fleetune_spec::{DataFiles, ModelSpec, Notice};
 
 use super::dataset::Dataset;
+use super::later_split::{LaterSplit, Splitting, pasts};
 use super::split::{Regrouping, Split, regroup};
 use super::{mixture, overlap};
 use crate::chat::tokenizer::Tokenizer;
@@ -68,13 +69,13 @@ impl Datasets {
             options,
             tools: None,
         };
-        Self::read(source, Split::ByTasks, files, seed)
+        Self::read(source, Split::ByTasks.into(), files, seed)
     }
 
     /// Loads the files like [`Self::load`]. Each part of them takes the place of the sets of `source`.
     pub(crate) fn read(
         source: RowSource<'_>,
-        split: Split,
+        split: Splitting<'_>,
         files: &DataFiles,
         seed: u64,
     ) -> Result<Self> {
@@ -89,7 +90,7 @@ impl Datasets {
     /// neither split nor mixed.
     pub(crate) fn assemble(
         source: RowSource<'_>,
-        split: Split,
+        split: Splitting<'_>,
         files: &DataFiles,
         seed: u64,
         mut load: impl FnMut(&[Vec<PathBuf>], &DataSettings) -> Result<Sets>,
@@ -109,7 +110,7 @@ impl Datasets {
         };
         let (all, sizes) = load(sets, &read)?;
         let is_by_rows = in_blocks || !reading.rules().settings().splits_by_prompts;
-        let split = if is_by_rows { Split::ByRows } else { split };
+        let split = if is_by_rows { Splitting { rule: Split::ByRows, ..split } } else { split };
         let (mut train, held) = match sizes {
             Some(sizes) => divide(&all, sizes, settings, split, seed)?,
             None => {
@@ -209,12 +210,15 @@ pub(super) struct Held {
     sequences: Vec<u32>,
     /// Present if sequences were drawn by prompts.
     regrouping: Option<Regrouping>,
+    /// Present if earlier stages have changed the draw.
+    of_stages: Option<Notice>,
 }
 
 impl Held {
     /// Returns the notes for the user.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
-        self.regrouping.into_iter().flat_map(Regrouping::notices).map(|it| it.to_string())
+        let of_draw = self.regrouping.into_iter().flat_map(Regrouping::notices);
+        of_draw.chain(self.of_stages.clone()).map(|it| it.to_string())
     }
 }
 
@@ -223,19 +227,39 @@ pub(super) fn hold_out(
     all: &Dataset,
     sets: &mut [Vec<u32>],
     settings: &DataSettings,
-    split: Split,
+    split: Splitting<'_>,
     seed: u64,
 ) -> Result<Held> {
     let classes = strata(all, settings)?;
-    let rows = sets.iter().map(Vec::len).sum();
-    let taken = mixture::draw_held_out(rows, &settings.held_out, classes.as_deref(), seed);
-    let mut taken = taken.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
-    let mut regrouping = None;
-    if split != Split::ByRows && taken.contains(&true) {
-        let prompts = Vec::from_iter(sets.iter().flatten().map(|i| all.prompt_of(*i as usize)));
-        regrouping = Some(regroup(&mut taken, &prompts, classes.as_deref(), split, seed));
+    let draw = |rows: &[u32], size: &HeldOut| -> Result<(Vec<bool>, Option<Regrouping>)> {
+        let rows = rows.iter().map(|i| *i as usize);
+        let classes =
+            classes.as_ref().map(|of_all| Vec::from_iter(rows.clone().map(|i| of_all[i])));
+        let taken = mixture::draw_held_out(rows.len(), size, classes.as_deref(), seed);
+        let mut taken = taken.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
+        let mut regrouping = None;
+        if split.rule != Split::ByRows && taken.contains(&true) {
+            let prompts = Vec::from_iter(rows.map(|i| all.prompt_of(i)));
+            regrouping = Some(regroup(&mut taken, &prompts, classes.as_deref(), split.rule, seed));
+        }
+        Ok((taken, regrouping))
+    };
+    let (mut taken, mut regrouping) = draw(&sets.concat(), &settings.held_out)?;
+    let wanted = taken.iter().filter(|it| **it).count();
+    let earlier = split.earlier.filter(|_| wanted > 0);
+    let later = earlier.and_then(|earlier| LaterSplit::of(&pasts(all, earlier), wanted));
+    if let Some(LaterSplit { kept, new, drawn }) = &later {
+        let size = HeldOut::Rows(*drawn as u64);
+        let (of_new, outcome) = if *drawn > 0 { draw(new, &size)? } else { (Vec::new(), None) };
+        taken.clone_from(kept);
+        regrouping = outcome;
+        for (row, is_taken) in new.iter().zip(of_new) {
+            taken[*row as usize] = is_taken;
+        }
     }
-    Ok(Held { sequences: mixture::remove(sets, taken), regrouping })
+    let sequences = mixture::remove(sets, taken);
+    let of_stages = later.map(|it| it.notice(sequences.len()));
+    Ok(Held { sequences, regrouping, of_stages })
 }
 
 /// Returns the mixed training rows of sets with these `sizes`, and the sequences that are held out.
@@ -243,7 +267,7 @@ fn divide(
     all: &Dataset,
     sizes: Vec<u32>,
     settings: &DataSettings,
-    split: Split,
+    split: Splitting<'_>,
     seed: u64,
 ) -> Result<(Dataset, Held)> {
     let mut begin = 0;

@@ -9,6 +9,7 @@ use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 
 use super::dataset::Dataset;
 use super::datasets::Datasets;
+use super::later_split::{EarlierPrompts, Splitting};
 use super::preview::DataCheck;
 use super::prompts::PromptSets;
 use super::split::Split;
@@ -29,7 +30,7 @@ pub struct RecipeData<'a> {
     recipe: &'a Recipe,
     spec: &'a ModelSpec,
     format: Option<&'a ModelFormat>,
-    split: Split,
+    split: Splitting<'a>,
     order: ResultOrder,
 }
 
@@ -42,7 +43,14 @@ impl<'a> RecipeData<'a> {
         spec: &'a ModelSpec,
         format: Option<&'a ModelFormat>,
     ) -> Self {
-        Self { files, recipe, spec, format, split: Split::ByTasks, order: ResultOrder::ByCalls }
+        Self {
+            files,
+            recipe,
+            spec,
+            format,
+            split: Split::ByTasks.into(),
+            order: ResultOrder::ByCalls,
+        }
     }
 
     /// Loads the rows, or the part of them that `inspection` reads.
@@ -118,7 +126,13 @@ impl<'a> RecipeData<'a> {
     /// Returns the same data, of which `test_split_size` draws by `split`.
     #[must_use]
     pub fn with_split(self, split: Split) -> Self {
-        Self { split, ..self }
+        Self { split: Splitting { rule: split, ..self.split }, ..self }
+    }
+
+    /// Returns the same data, whose split follows those of the `earlier` stages.
+    #[must_use]
+    pub fn after(self, earlier: &'a dyn EarlierPrompts) -> Self {
+        Self { split: Splitting { earlier: Some(earlier), ..self.split }, ..self }
     }
 
     /// Returns the same data, with the results of tools in this `order`.

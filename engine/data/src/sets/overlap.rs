@@ -21,8 +21,19 @@ impl RowIds {
     /// Returns those of a dataset, with one row for a pair.
     #[must_use]
     pub fn of(dataset: &Dataset) -> Self {
+        Self::of_stored(dataset, first_rows(dataset))
+    }
+
+    /// Returns those of all rows that were loaded with a dataset, also of those that a split or a mixture has left
+    /// out of it.
+    #[must_use]
+    pub fn of_loaded(dataset: &Dataset) -> Self {
+        Self::of_stored(dataset, (0..dataset.store.len()).step_by(dataset.rows_per_example))
+    }
+
+    fn of_stored(dataset: &Dataset, rows: impl Iterator<Item = usize>) -> Self {
         let mut all = Self::default();
-        for row in first_rows(dataset) {
+        for row in rows {
             all.push(dataset.store.prompt_ids_of(row), dataset.store.image_ids_of(row));
         }
         all

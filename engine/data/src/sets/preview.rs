@@ -14,6 +14,7 @@ use fleetune_spec::{ModelSpec, TrainOrder};
 use super::dataset::Dataset;
 use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
+use super::new_classes::with_new_classes;
 use super::overlap::{Overlap, RowIds, trained_ids};
 use super::prompts::Prompts;
 use super::row_count::has_more_rows;
@@ -263,8 +264,13 @@ fn check_sets(
         && (held_out.is_some() || rows_max.is_none() && check.problems.is_empty())
     {
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
-        let held =
-            hold_out(train, &mut trained, &settings, Split::ByTasks, split_seed(&order.recipe))?;
+        let held = hold_out(
+            train,
+            &mut trained,
+            &settings,
+            Split::ByTasks.into(),
+            split_seed(&order.recipe),
+        )?;
         let notes = &mut check.preview.notes;
         notes.extend(held.notes());
         if let Some(rows) = &held_out {
@@ -289,6 +295,7 @@ fn open(
     let (reading, mut settings) = Reading::of(&recipe, spec, RowRules::Current);
     // With mixing, a run reads all rows and limits the mixed ones.
     settings.rows_max.take_if(|_| reading.is_prompts() && recipe.data.mixing.is_some());
+    let all_rows = settings.clone();
     settings.rows_max = settings.rows_max.into_iter().chain(rows_max).min();
     let (base, adapter) = (&order.model, order.init_adapter.as_deref());
     let format = match reading {
@@ -297,10 +304,24 @@ fn open(
     };
     let Some(format) = format else { return Ok((settings, None, reading)) };
     let format = format.with_image_options(&recipe.image_options())?;
+    let prompting = |format: &ModelFormat| prompting_of_recipe(&recipe).over(format.prompting());
+    let (format, _) = with_new_classes(format, (&recipe, spec), |format| {
+        let source = RowSource {
+            sets: &order.data.sets,
+            settings: &all_rows.inheriting(&prompting(format)),
+            tokenizer: Some(format.tokenizer()),
+            spec,
+            reading,
+            order: ResultOrder::ByCalls,
+            options: &FileOptions::of_recipe(&recipe),
+            tools: None,
+        };
+        let mut scan = Scan { extent: Extent::FirstRows, ..Scan::default() };
+        Dataset::load_unpacked(source, &mut scan).map(|(rows, _)| rows)
+    })?;
     // Rows beyond those that are read may teach any of them.
     let format = LearnableTokens::of(&format, &recipe, spec).apply(format);
-    let prompting = prompting_of_recipe(&recipe).over(format.prompting());
-    Ok((settings.inheriting(&prompting), Some(format.tokenizer().clone()), reading))
+    Ok((settings.inheriting(&prompting(&format)), Some(format.tokenizer().clone()), reading))
 }
 
 /// Returns the text of rows, or without a tokenizer their ids.

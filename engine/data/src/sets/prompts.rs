@@ -192,7 +192,7 @@ impl PromptSets {
             options,
             tools: None,
         };
-        Datasets::read(source, Split::ByTasks, files, seed).map(Self::of)
+        Datasets::read(source, Split::ByTasks.into(), files, seed).map(Self::of)
     }
 
     /// Wraps sets that were read as [`Reading::Prompts`].

@@ -16,7 +16,8 @@ use crate::generation::Rows;
 use crate::setup::{TrainingData, fitted_recipe, format};
 use crate::tasks::job_files::prompts_of_tasks;
 
-/// Reads all rows and tasks of a run as its trainer does, and returns their prompts and images.
+/// Reads all rows and tasks of a run as its trainer does, and returns their prompts and images, and the
+/// marks by which an earlier stage would have recorded them as held out.
 ///
 /// # Errors
 /// If the recipe does not fit the model, or a row is unusable.
@@ -24,8 +25,10 @@ pub fn prompts_of_run(order: &TrainOrder) -> Result<HashSet<PromptId>> {
     let (recipe, format, data) = read_all(order)?;
     let mut all = HashSet::new();
     for rows in data.training_rows().into_iter().chain(data.held_out_rows()) {
-        all.extend(RowIds::of(rows).all());
+        all.extend(RowIds::of_loaded(rows).all());
     }
+    let marks = Vec::from_iter(all.iter().copied().map(PromptId::held_out));
+    all.extend(marks);
     if let (Some(path), Some(format)) = (&order.data.tasks, &format) {
         all.extend(prompts_of_tasks(path, &recipe, format)?);
     }

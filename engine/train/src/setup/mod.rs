@@ -45,7 +45,7 @@ use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
 use crate::sample_answers::SampleAnswers;
 use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
-use crate::trained_prompts::TrainedPrompts;
+use crate::trained_prompts::{TrainedPrompts, shares_split};
 use crate::training_labels::{TrainingLabels, may_ask_training_rows};
 use crate::validation_rows::ValidationRows;
 use crate::{EngineError, Result};
@@ -337,7 +337,9 @@ fn trained_prompts(
 ) -> Result<TrainedPrompts> {
     let (earlier, warning) = TrainedPrompts::before(order, recipe)?;
     warning.into_iter().for_each(|warning| observer.notice(warning));
-    let mut all = TrainedPrompts::of(data.trained_ids());
+    let held_out = data.held_out_rows().filter(|_| shares_split(recipe));
+    let marks = held_out.into_iter().flat_map(|rows| rows.prompt_ids().map(PromptId::held_out));
+    let mut all = TrainedPrompts::of(data.trained_ids().chain(marks));
     all.append(earlier);
     Ok(all)
 }

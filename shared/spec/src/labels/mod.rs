@@ -4,10 +4,12 @@
 
 mod classes;
 mod label;
+mod list;
 mod set;
 #[cfg(test)]
 mod tests;
 
 pub use classes::Classes;
 pub use label::{Label, Naming};
+pub use list::ClassList;
 pub use set::{LabelSet, SetFilter};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_estimate::run_plan::depends_on_passes;
-use fleetune_shared::labels::{Label, Naming};
+use fleetune_shared::labels::{ClassList, Label, Naming};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ModelSpec, Notice};
 use serde_json::{Map, Value, json};
@@ -103,8 +103,7 @@ pub(super) fn instruction(
     let classes = class_names(draft, labels_of(answer).unwrap_or_default())?;
     let list = Vec::from_iter(classes).join(", ");
     Ok(if may_list && (1..=list_bytes_max(draft, model)?).contains(&list.len()) {
-        let request = if answer.kind == Kind::Class { "one of" } else { "all that apply of" };
-        format!("Answer with {request}: {list}.")
+        ClassList::instruction(&list, answer.kind != Kind::Class)
     } else if answer.columns.len() > 1 {
         "Answer with the labels.".into()
     } else {
