@@ -9,11 +9,12 @@ use std::path::PathBuf;
 
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_shared::job::training_job;
-use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::{HeldOut, RecipeKeys};
+use fleetune_shared::registry::ModelRef;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
-use fleetune_shared::{Device, InputRole, JobSpec};
+use fleetune_shared::{Device, InputRole, InputSlot, JobSpec, Recipe};
 use fleetune_train::preflight::prompts::prompts_of_run;
 use fleetune_train::trained_prompts::TrainedPrompts;
 
@@ -49,21 +50,17 @@ impl ResolvedRecipe {
 
     /// Returns whether its job needs all its prompts at submission, to find those that a version has learned.
     pub(crate) fn needs_all_prompts(&self) -> Result<bool, Failure> {
-        Ok(leaves_out_rows(self) && has_version(&self.files(None)?))
+        Ok(leaves_out_rows(&self.recipe) && has_version(&self.files(None)?))
     }
 }
 
 /// Gives each version among the `files` of a job the hashes of the rows that it has learned. `runs` read these files.
 fn add_learned_rows(files: &mut [InputFile], runs: &[&ResolvedRecipe]) -> Result<(), Failure> {
-    if !has_version(files) || !runs.iter().any(|run| leaves_out_rows(run)) {
+    if !has_version(files) || !runs.iter().any(|run| leaves_out_rows(&run.recipe)) {
         return Ok(());
     }
     if runs.iter().any(|run| run.kept.iter().any(|it| it.role != InputRole::Reward)) {
-        let message = "the validation must leave out the rows that the registered version has learned, but \
-                       the model or the rows to compare are only on the coordinator";
-        return Err(Failure::new("refused", message).hint(
-            "submit a recipe, which `fleetune job clone JOB --print` prints, or name the version's job as `job:ID`",
-        ));
+        return Err(cannot_compare());
     }
     let prompts = prompts_of(runs)?;
     for file in files {
@@ -81,13 +78,46 @@ fn add_learned_rows(files: &mut [InputFile], runs: &[&ResolvedRecipe]) -> Result
     Ok(())
 }
 
+/// Refuses a recipe that keeps the version of the job with the recipe `earlier`, but validates on other rows. That
+/// job knows only which of its own rows the version has learned. The `missing` slots are read anew.
+pub(super) fn require_compared_rows(
+    earlier: &RecipeKeys,
+    recipe: &Recipe,
+    missing: &[InputSlot],
+) -> Result<(), Failure> {
+    let keys = recipe.keys();
+    let weights =
+        [(InputSlot::Adapter, &keys.init_adapter), (InputSlot::Model, &keys.model_name_or_path)];
+    let keeps_version = weights.iter().any(|(slot, name)| {
+        !missing.contains(slot) && name.as_deref().and_then(ModelRef::prefixed).is_some()
+    });
+    let has_rows = |slot: &InputSlot| {
+        matches!(slot, InputSlot::Training(_) | InputSlot::HeldOut | InputSlot::Tasks)
+    };
+    let has_other_rows = missing.iter().any(has_rows)
+        || !(earlier.holds_out_rows() || earlier.eval_tasks.is_some())
+        || earlier.prompt_template != keys.prompt_template
+        || earlier.dataset_columns != keys.dataset_columns;
+    if keeps_version && has_other_rows && leaves_out_rows(recipe) {
+        return Err(cannot_compare());
+    }
+    Ok(())
+}
+
+fn cannot_compare() -> Failure {
+    let message = "the validation must leave out the rows that the registered version has learned, but \
+                   the model or the rows to compare are only on the coordinator";
+    Failure::new("refused", message).hint(
+        "submit a recipe, which `fleetune job clone JOB --print` prints, or name the version's job as `job:ID`",
+    )
+}
+
 fn has_version(files: &[InputFile]) -> bool {
     files.iter().any(|it| it.folder_of_private_prompts().is_some())
 }
 
 /// Returns whether a run has validation rows or tasks, and measures only the new ones.
-fn leaves_out_rows(run: &ResolvedRecipe) -> bool {
-    let recipe = &run.recipe;
+fn leaves_out_rows(recipe: &Recipe) -> bool {
     recipe.kind().trains()
         && (recipe.data.held_out != HeldOut::None || recipe.evaluation.tasks.is_some())
         && EvalDefaults::of(recipe.keys().edition()).leaves_out_trained_rows
@@ -106,4 +136,26 @@ fn prompts_of(runs: &[&ResolvedRecipe]) -> Result<Vec<PromptId>, Failure> {
         }
     }
     Ok(Vec::from_iter(prompts))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clone_of_a_job_from_a_version_validates_only_on_compared_rows() {
+        let is_taken = |adapter: &str, before: &str, after: &str, missing: &[InputSlot]| {
+            let read = |keys: &str| {
+                let names = "model_name_or_path: base\ndataset_name: rows.jsonl";
+                Recipe::read(&format!("{names}\ninit_adapter: '{adapter}'\n{keys}")).unwrap()
+            };
+            require_compared_rows(read(before).keys(), &read(after), missing).is_ok()
+        };
+        let (split, new_rows) = ("test_split_size: 4", [InputSlot::Training(0)]);
+        assert!(is_taken("model:tone@1", split, "test_split_size: 8", &[]));
+        assert!(is_taken("model:tone@1", split, "", &new_rows));
+        assert!(is_taken("job:1", split, split, &new_rows));
+        assert!(!is_taken("model:tone@1", split, split, &new_rows));
+        assert!(!is_taken("model:tone@1", "", split, &[]));
+    }
 }

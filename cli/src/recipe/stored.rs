@@ -6,6 +6,7 @@ use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{Input, InputSlot, ModelSpec};
 
+use super::job::require_compared_rows;
 use super::{Changes, RecipeOnDisk};
 use crate::Failure;
 use crate::output::{Output, sanitize_line};
@@ -42,6 +43,7 @@ impl RecipeOnDisk {
     ) -> Result<(), Failure> {
         let recipe = self.recipe()?;
         let derived = derive(earlier, files.inputs, &recipe, &is_named_anew);
+        require_compared_rows(earlier, &recipe, &derived.missing)?;
         // A name of the earlier job may mean another file here.
         let is_implied = |slot: &&InputSlot| {
             !is_named_anew(slot.key()) || matches!(slot, InputSlot::RewardFile(_))
