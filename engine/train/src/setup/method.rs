@@ -6,6 +6,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_model::adapter::{Adapter, require_own_base};
 use fleetune_model::train_tower::{adapted_parts, has_idle_tensors};
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
+use fleetune_shared::model_spec::{EMBEDDING_MODULE, HEAD_MODULE};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::peft::copies::with_task_type;
 use fleetune_shared::peft::tower::{TowerTraining, names_tower, text_method};
@@ -170,6 +171,13 @@ fn adapter(
     }
     let asked = asked.resolved(spec).map_err(|e| EngineError::input(e.to_string()))?;
     let file = recipe.keys();
+    if lacks_tables_for_tokens(file, adapter.config()) {
+        return Err(EngineError::input(format!(
+            "init_adapter {}: it trains neither the embedding nor the head, so it cannot learn the tokens that \
+             the recipe adds; merge it into its base (`fleetune merge`) and train the merged model",
+            folder.display()
+        )));
+    }
     if let Some((key, asked, found)) = difference(file, &asked, adapter.config(), spec)? {
         return Err(EngineError::input(format!(
             "init_adapter {}: its `{key}` is {found}, the recipe's is {asked}; leave the key out of the recipe to \
@@ -182,6 +190,13 @@ fn adapter(
     let adapter = adapter.with_dropout(dropout);
     adapter.check_compatible(spec).map_err(named)?;
     Ok((adapter, score))
+}
+
+/// Returns whether a recipe adds tokens, and the adapter that it continues has no table with rows for them.
+/// Stored work of the first edition runs as it began.
+fn lacks_tables_for_tokens(file: &RecipeKeys, found: &AdapterConfig) -> bool {
+    let has_table = found.saves_module(EMBEDDING_MODULE) || found.saves_module(HEAD_MODULE);
+    file.adds_tokens() && !has_table && file.default_since(2, true, false)
 }
 
 /// Returns the first key for which the recipe and the adapter differ, with the recipe's and the

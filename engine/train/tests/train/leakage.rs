@@ -207,6 +207,79 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_left_out() {
     assert_eq!(notes(&second, &tests), "");
 }
 
+/// Returns the numbers of the questions that a run has answered for its validation.
+fn answered(run: &Scenario, questions: usize) -> Vec<usize> {
+    let answers = String::from_utf8(run.bytes("eval_answers.jsonl")).unwrap();
+    (0..questions).filter(|n| answers.contains(&format!("note {n}?"))).collect()
+}
+
+/// Returns a stage that learns to sort `questions` into `classes`, after the `earlier` one.
+fn classifier(
+    path: &Path,
+    (questions, classes): (usize, &[&str]),
+    earlier: Option<&Scenario>,
+    mut keys: Value,
+) -> Scenario {
+    let row = |n: usize| {
+        let row =
+            json!({"instruction": format!("note {n}?"), "output": classes[n % classes.len()]});
+        format!("{row}\n")
+    };
+    fs::write(path, (0..questions).map(row).collect::<String>()).unwrap();
+    keys["max_length"] = json!(256);
+    if earlier.is_some() {
+        keys["init_adapter"] = json!("first");
+    }
+    let mut run = scenario(path, &keys);
+    run.order.init_adapter = earlier.map(|it| it.order.out.clone());
+    run
+}
+
+#[test]
+fn a_grown_file_keeps_its_validation_rows_and_adds_only_new_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let keys =
+        json!({"test_split_size": 4, "predict_with_generate": true, "eval_max_new_tokens": 8});
+    let stage = |name: &str, questions: usize, earlier: Option<&Scenario>| {
+        let run =
+            classifier(&folder.path().join(name), (questions, &["a", "b"]), earlier, keys.clone());
+        run.steps();
+        run
+    };
+    let first = stage("old.jsonl", 12, None);
+    let second = stage("grown.jsonl", 24, Some(&first));
+    assert_eq!(answered(&first, 12).len(), 4);
+    assert_eq!(answered(&second, 12), answered(&first, 12));
+    assert_eq!(answered(&second, 24).len(), 6);
+}
+
+#[test]
+fn a_new_class_extends_an_inherited_list_and_is_refused_by_the_list_of_the_recipe() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let listed = json!({"system_prompt": "Answer with one of: a, b."});
+    let first = classifier(&path("old.jsonl"), (4, &["a", "b"]), None, listed.clone());
+    first.steps();
+    let rows = (6, &["a", "b", "c"][..]);
+    let second = classifier(&path("new.jsonl"), rows, Some(&first), json!({}));
+    second.steps();
+    let saved: Value = serde_json::from_slice(&second.bytes("prompt_format.json")).unwrap();
+    assert_eq!(saved["system_prompt"], "Answer with one of: a, b, c.");
+    let refusal = classifier(&path("new.jsonl"), rows, Some(&first), listed).refusal();
+    assert!(refusal.contains("the rows teach `c`"), "{refusal}");
+}
+
+#[test]
+fn new_tokens_are_refused_beside_an_adapter_without_tables() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, rows) = (folder.path().join("rows.jsonl"), (2, &["a"][..]));
+    let first = classifier(&path, rows, None, json!({}));
+    first.steps();
+    let second = classifier(&path, rows, Some(&first), json!({"add_tokens": ["<sea>"]}));
+    assert!(second.refusal().contains("cannot learn the tokens"));
+    assert!(!second.has("adapter_model.safetensors"));
+}
+
 #[test]
 fn validation_keeps_trained_rows_only_in_stored_work_or_if_none_is_new() {
     let folder = tempfile::tempdir().unwrap();
