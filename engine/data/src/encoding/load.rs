@@ -207,7 +207,8 @@ fn tokenise(
                         )
                         .ok()?;
                         let line = uses.prompt.or(uses.example.flatten())?;
-                        line.samples.first().map(PromptId::of)
+                        let sample = line.samples.first()?;
+                        Some(PromptId::unlisted(sample).unwrap_or_else(|| PromptId::of(sample)))
                     });
                     let uses = shorten::read(
                         shortener.as_ref(),
@@ -337,6 +338,7 @@ fn tokenise(
         .collect();
     let taught = Taught {
         classes: parser.classes.names(),
+        single_class: parser.classes.only().map(|(answer, _)| answer),
         class_names: trained.class_names,
         has_lists: parser.has_list_answers,
         only_answer: if settings.rows_max == Some(read) { parser.classes.only() } else { None },

@@ -21,6 +21,9 @@ const SORTED_ROWS_MIN: usize = 10;
 pub(crate) struct Taught {
     /// Their answers; empty if these are free text.
     pub(crate) classes: Vec<String>,
+    /// The answer of all rows, if they have only one.
+    #[serde(default)]
+    pub(crate) single_class: Option<String>,
     /// Names of their codes, if a file or an earlier stage stores any.
     pub(crate) class_names: Option<ClassNames>,
     /// Whether any answer is a list, which is learned as JSON.
@@ -52,10 +55,13 @@ impl Taught {
             return keys;
         }
         keys.class_names.clone_from(&self.class_names);
-        keys.classes = if self.classes.is_empty() {
+        // After earlier classes, a single answer is a class too.
+        let has_earlier = layout.classes.as_ref().is_some_and(|it| !it.is_empty());
+        let single = self.single_class.as_ref().filter(|_| has_earlier);
+        keys.classes = if self.classes.is_empty() && single.is_none() {
             layout.classes.as_ref().map(|_| Vec::new())
         } else {
-            let all = layout.classes.iter().flatten().chain(&self.classes);
+            let all = layout.classes.iter().flatten().chain(&self.classes).chain(single);
             let all = BTreeMap::from_iter(all.map(|name| (Label::of(name), name.clone())));
             Some(all.into_values().collect())
         };

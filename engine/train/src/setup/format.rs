@@ -3,7 +3,10 @@
 use std::path::Path;
 
 use fleetune_data::chat::model_format::learnable::LearnableTokens;
-use fleetune_data::{ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData};
+use fleetune_data::sets::new_classes::with_new_classes;
+use fleetune_data::{
+    ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData, RowRules,
+};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::defaults::EvalDefaults;
@@ -15,6 +18,7 @@ use super::data::TrainingData;
 use crate::answering::tools::offering;
 use crate::checkpoint::state::State;
 use crate::reference_survey::ReferenceSurvey;
+use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Observer, Result, stored};
 
 /// Rules by which a run gets its format.
@@ -84,6 +88,7 @@ pub(crate) fn with_all_rows(
     observer: &mut dyn Observer,
 ) -> Result<(Option<ModelFormat>, TrainingData)> {
     let template = recipe.data.chat_template_path.as_deref().map(Path::new);
+    let learned = TrainedPrompts::before_split(order, recipe)?;
     let load = |rules: Inheritance, observer: &mut dyn Observer| {
         let format = match rules {
             Inheritance::Current | Inheritance::MarkedTemplate | Inheritance::SpelledTokens => {
@@ -102,8 +107,16 @@ pub(crate) fn with_all_rows(
             }
             (format, _) => format,
         };
+        let listing = format.map(|format| {
+            with_new_classes(format, (recipe, spec), |format| {
+                let source = RecipeData::new(&order.data, recipe, spec, Some(format));
+                source.rows(RowRules::Current, inspection.as_deref_mut()).map(|sets| sets.train)
+            })
+        });
+        let (format, note) = listing.transpose()?.unzip();
+        note.flatten().into_iter().for_each(|note| observer.notice(note));
         let mut read = |format: Option<&ModelFormat>| {
-            let source = RecipeData::new(&order.data, recipe, spec, format);
+            let source = RecipeData::new(&order.data, recipe, spec, format).after(&learned);
             TrainingData::load(source, recipe, earlier, inspection.as_deref_mut(), observer)
         };
         let (format, data) = match (rules, format) {
