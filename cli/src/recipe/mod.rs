@@ -64,7 +64,7 @@ pub(crate) use lint_base::{lint_base_of_adapter, lint_base_of_files};
 pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, name_on_hub,
-    named_path, result_in, result_named, trained_prompts_of, version_in,
+    named_path, prompts_of_version, result_in, result_named, trained_prompts_of, version_in,
 };
 pub(crate) use of_job::{note_changed_data, recipe_of};
 pub(crate) use packed_rows::packed_rows;

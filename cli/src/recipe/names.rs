@@ -11,6 +11,7 @@ use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{ArtifactFile, ArtifactKind, FileName, JobId, JobRef};
+use fleetune_train::trained_prompts::TrainedPrompts;
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
@@ -146,19 +147,36 @@ pub(crate) async fn source_of_version(
 ) -> Result<ModelSource, Failure> {
     let ModelVersion { weights, origin, .. } = &version.version;
     let (client, mut own) = (context.client()?, weights.artifact());
-    // The version withholds its prompts, but the readers of its job have them on their own machines.
+    // The version withholds its prompts, but those who may read them have them on their own machines.
+    let prompts = Box::pin(prompts_of_version(&client, &version.version)).await?;
     if let Some(withheld) = own.files.iter_mut().find(|it| it.name.as_str() == TRAINED_PROMPTS_FILE)
-        && let Some(prompts) = Box::pin(trained_prompts_of(&client, origin.job)).await?
+        && let Some((first, others)) = prompts.split_first()
     {
         let name = FileName::try_from(PUBLIC_PROMPTS_FILE.to_owned()).expect("the name is valid");
-        let public = ArtifactFile { name, ..std::mem::replace(withheld, prompts) };
+        let public = ArtifactFile { name, ..std::mem::replace(withheld, first.clone()) };
         own.files.push(public);
+        own.files.extend_from_slice(others);
     }
     if own.kind == ArtifactKind::Model {
         return stored_base(context, &own.files, &origin.name, &[], files).await;
     }
     announce_download(context, &own)?;
     Ok(fetch_result(&client, &own, &context.output).await?.into())
+}
+
+/// Returns those files with hashes of a version's prompts that the user may read, as a folder names them.
+pub(crate) async fn prompts_of_version(
+    client: &Client,
+    version: &ModelVersion,
+) -> Result<Vec<ArtifactFile>, Failure> {
+    let mut files = Vec::from_iter(trained_prompts_of(client, version.origin.job).await?);
+    files.extend(version.prompts.iter().map(|it| it.file.clone()));
+    files.dedup_by_key(|file| file.blob);
+    for (index, file) in files.iter_mut().enumerate() {
+        file.name =
+            FileName::try_from(TrainedPrompts::file_name(index)).expect("the name is valid");
+    }
+    Ok(files)
 }
 
 /// Returns the hashes of the prompts that a job has trained on, if it still has them and the user may read it.

@@ -43,7 +43,7 @@ async fn version(
     coordinator: Arc<Coordinator>,
     call: Call<VersionQuery>,
 ) -> Reply<Option<VersionDetails>> {
-    registry::version(&coordinator, call.request).await
+    registry::version(&coordinator, &call.caller, call.request).await
 }
 
 async fn set_alias(coordinator: Arc<Coordinator>, call: Call<AliasRequest>) -> Reply<ModelView> {

@@ -1,4 +1,4 @@
-//! Reads of the registry. Every user may read all of it.
+//! Reads of the registry. Every user may read all of it but the hashes of prompts.
 
 use std::sync::Arc;
 
@@ -41,6 +41,7 @@ fn model_in(views: &Views<'_>, name: &ModelName) -> Result<ModelView, Error> {
 /// Returns the version that a query asks for.
 pub(crate) async fn version(
     coordinator: &Arc<Coordinator>,
+    caller: &Caller,
     query: VersionQuery,
 ) -> Result<Option<VersionDetails>, Error> {
     let find = move |state: &State| {
@@ -51,5 +52,10 @@ pub(crate) async fn version(
         };
         Ok(found.map(|(id, version)| VersionDetails { id, version: version.clone() }))
     };
-    coordinator.read_consistent(|it| it.state(find)).await?
+    let found: Result<_, Error> = coordinator.read_consistent(|it| it.state(find)).await?;
+    let mut found: Option<VersionDetails> = found?;
+    if let Some(details) = &mut found {
+        details.version.prompts.retain(|it| caller.owns(&it.user));
+    }
+    Ok(found)
 }

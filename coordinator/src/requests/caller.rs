@@ -260,6 +260,10 @@ impl Caller {
         self.set_subject(format!("blob {}", blob.short()));
         self.notes.lock().blob = Some(blob);
         let has = |job: &Job| job.files().any(|file| file.blob == blob);
+        let is_of_version = || {
+            let mut versions = Registry::of(state).versions();
+            versions.any(|(.., it)| it.files_for(|user| self.owns(user)).any(|it| it.blob == blob))
+        };
         let allowed = match &self.identity {
             _ if self.is_admin() => true,
             Identity::Agent(agent) => {
@@ -267,8 +271,7 @@ impl Caller {
             }
             _ => {
                 state.jobs().rev().any(|job| self.can_read(job) && has(job))
-                    || (self.user().is_some()
-                        && Registry::of(state).files().any(|it| it.blob == blob))
+                    || (self.user().is_some() && is_of_version())
             }
         };
         if allowed {

@@ -110,9 +110,25 @@ impl TrainedPrompts {
     pub fn read<'a>(weights: impl IntoIterator<Item = &'a Path>) -> Result<Self> {
         let mut all = Self::default();
         for folder in weights.into_iter().filter(|path| path.is_dir()) {
-            all.append(Self::read_file(&folder.join(TRAINED_PROMPTS_FILE))?);
+            for index in 0.. {
+                let part = Self::read_file(&folder.join(Self::file_name(index)))?;
+                if part.stages.is_empty() {
+                    break;
+                }
+                all.append(part);
+            }
         }
         Ok(all)
+    }
+
+    /// Returns the name of a file in a folder of weights. Only a downloaded version has more than the first: one
+    /// for each version that it continues.
+    #[must_use]
+    pub fn file_name(index: usize) -> String {
+        match index {
+            0 => TRAINED_PROMPTS_FILE.to_owned(),
+            _ => format!("{TRAINED_PROMPTS_FILE}.{index}"),
+        }
     }
 
     /// Does the same for work with these `defaults`. Work that leaves no rows out can do without them, and

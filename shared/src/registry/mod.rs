@@ -27,5 +27,5 @@ pub use requests::{
     RemoveModelRequest, UploadedModel, VersionQuery, VersionSource,
 };
 pub use scores::{TESTS_PER_VERSION_MAX, TestScores};
-pub use version::{AliasMove, ModelVersion, VersionDetails, VersionOrigin};
+pub use version::{AliasMove, ModelVersion, PrivatePrompts, VersionDetails, VersionOrigin};
 pub use views::{ModelLine, ModelView, VersionLine};

@@ -1,4 +1,4 @@
-//! A version as the log stores it. Every user of the fleet may read all of it.
+//! A version as the log stores it. Every user of the fleet may read all of it but its `prompts`.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,9 @@ pub struct ModelVersion {
     pub base_name: String,
     /// The weights.
     pub weights: ModelFileSet,
+    /// Hashes of the prompts of its training, and then of the versions that it continues.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prompts: Vec<PrivatePrompts>,
     /// JSON of the model card; `None` if the weights had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub card: Option<ArtifactFile>,
@@ -49,6 +52,16 @@ pub struct ModelVersion {
     pub tests: Vec<TestScores>,
 }
 
+/// The `trained_prompts.hashes` of a job. It confirms guessed rows, so only that job's owner and admins may learn
+/// its name or read it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivatePrompts {
+    /// Owner of the job.
+    pub user: String,
+    /// The file.
+    pub file: ArtifactFile,
+}
+
 /// Place that the weights of a version came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionOrigin {
@@ -65,7 +78,13 @@ pub struct VersionOrigin {
 impl ModelVersion {
     /// Iterates over all files that the version keeps stored.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
-        self.weights.files().chain(&self.card)
+        self.files_for(|_| true)
+    }
+
+    /// Iterates over those that a reader may download who `owns` what belongs to some users.
+    pub fn files_for(&self, owns: impl Fn(&str) -> bool) -> impl Iterator<Item = &ArtifactFile> {
+        let prompts = self.prompts.iter().filter(move |it| owns(&it.user)).map(|it| &it.file);
+        self.weights.files().chain(&self.card).chain(prompts)
     }
 
     /// Returns an error unless the version `id` is an adapter. Only an adapter keeps its base.

@@ -287,6 +287,12 @@ fn a_training_from_a_version_knows_only_the_learned_rows_of_its_own_data() {
     let found = run(sandbox, line)[0].take();
     assert!(found["rows"] == 2 && found["trained_rows"] == 1, "{found}");
     says(sandbox, line, 0, "hides its training rows");
+
+    // For their owner, versions know the rows of all their ancestors, also without the jobs.
+    run(sandbox, "model register 2 tone");
+    run(sandbox, "job remove 1 2 --yes");
+    let found = run(sandbox, "eval model:tone --data test.jsonl --max-new-tokens 2")[0].take();
+    assert!(found["rows"] == 1 && found["trained_rows"] == 2, "{found}");
 }
 
 #[test]

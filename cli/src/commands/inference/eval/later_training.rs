@@ -8,7 +8,7 @@ use fleetune_shared::{Artifact, ArtifactKind, JobRef};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, version_of_base};
-use crate::recipe::{fetch_result, trained_prompts_of};
+use crate::recipe::{fetch_result, prompts_of_version, trained_prompts_of};
 
 /// Returns a folder with the hashes of the prompts of the job whose base `name` stands for, if it has any.
 pub(super) async fn later_prompts(
@@ -19,11 +19,16 @@ pub(super) async fn later_prompts(
         return Ok(None);
     };
     let client = context.client()?;
-    let job = match Box::pin(version_of_base(&client, name)).await? {
-        Some(version) => version.version.origin.job,
-        None => Some(Selector::of_result(job).resolve_one(&client).await?),
+    let files = match Box::pin(version_of_base(&client, name)).await? {
+        Some(version) => prompts_of_version(&client, &version.version).await?,
+        None => {
+            let job = Selector::of_result(job).resolve_one(&client).await?;
+            Vec::from_iter(trained_prompts_of(&client, Some(job)).await?)
+        }
     };
-    let Some(file) = trained_prompts_of(&client, job).await? else { return Ok(None) };
-    let hashes = Artifact { kind: ArtifactKind::Report, step: 0, files: vec![file] };
+    if files.is_empty() {
+        return Ok(None);
+    }
+    let hashes = Artifact { kind: ArtifactKind::Report, step: 0, files };
     fetch_result(&client, &hashes, &context.output).await.map(Some)
 }

@@ -47,6 +47,7 @@ pub(crate) fn version_of(base: ArtifactFile, adapter_files: Vec<ArtifactFile>) -
             quantization: None,
             vision: None,
         },
+        prompts: Vec::new(),
         card: None,
         validation: Default::default(),
         main: None,
