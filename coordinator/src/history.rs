@@ -2,6 +2,7 @@
 
 use fleetune_proto::health::{Problem, ProblemKind};
 use fleetune_proto::v1;
+use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::{Command, HistoryPoint, JOBS_SKIPPED_MIN};
 use fleetune_shared::JobId;
 
@@ -39,7 +40,7 @@ impl Coordinator {
     }
 
     /// Returns whether the fleet has lost a state of this very cluster that `witness` knows. If so,
-    /// reports it and leaves out job numbers as a restore does. A read barrier must precede it.
+    /// reports it and leaves out numbers as a restore does. A read barrier must precede it.
     pub(crate) async fn detect_rollback(
         &self,
         witness: &str,
@@ -55,9 +56,17 @@ impl Coordinator {
         if used > fleet.state.last_job().0 {
             let by_time = fleet.state.next_job_after_loss(self.clock.now_ms()).0 - 1;
             let last_job = JobId(by_time.max(used));
+            self.skip_version_numbers().await?;
             self.propose(&Command::Recover { jobs: Vec::new(), last_job }).await?;
         }
         Ok(true)
+    }
+
+    /// Keeps later versions of models from the numbers that a lost history may have given.
+    pub(crate) async fn skip_version_numbers(&self) -> Result<(), Error> {
+        let now_ms = self.clock.now_ms();
+        let up_to = self.state(|state| state.last_version_after_loss(now_ms));
+        self.propose(&Command::Registry(RegistryChange::SkipNumbers { up_to })).await.map(drop)
     }
 
     /// Logs that `witness` knows a lost state, and keeps that among the problems of this member.

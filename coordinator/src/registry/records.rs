@@ -118,15 +118,18 @@ pub(crate) async fn import(coordinator: &Coordinator) -> Result<(), Error> {
         let path = path.to_owned();
         move |source| fleetune_blobs::BlobError::Io { action, path, source }
     };
-    for path in paths(&folder).map_err(failed("list", &folder))? {
-        let Some((name, mut model)) = read(&path).map_err(failed("read", &path))? else { continue };
-        // A file is written after its change was acknowledged, so it may lack the newest versions.
-        model.skip_numbers();
+    let files = paths(&folder).map_err(failed("list", &folder))?;
+    if files.is_empty() {
+        return Ok(());
+    }
+    for path in files {
+        let Some((name, model)) = read(&path).map_err(failed("read", &path))? else { continue };
         for part in model.parts() {
             let change = RegistryChange::Recover { name: name.clone(), record: Box::new(part) };
             let command = Command::Registry(change);
             coordinator.propose(&command).await?;
         }
     }
-    Ok(())
+    // A file is written after its change was acknowledged, so it may lack the newest versions.
+    coordinator.skip_version_numbers().await
 }

@@ -172,6 +172,6 @@ pub(super) fn begin_history(
     if next_job <= last_job {
         return Err(format!("it has job numbers up to {last_job}; give a higher --next-job"));
     }
-    state.begin_history(NewHistory { epoch: new_id(), next_job, recovered_from });
+    state.begin_history(NewHistory { epoch: new_id(), next_job, now_ms, recovered_from });
     Ok(next_job)
 }

@@ -17,7 +17,7 @@ use super::{Entry, State};
 /// Number of epochs that a state remembers. It continues no point of an earlier one.
 const EPOCHS_MAX: usize = 10_000;
 
-/// Least number of job numbers that a new history leaves out.
+/// Least count of the numbers of jobs, and of versions, that a new history leaves out.
 pub const JOBS_SKIPPED_MIN: u64 = 1000;
 
 /// Place of a state in its history.
@@ -40,6 +40,8 @@ pub struct NewHistory {
     pub epoch: u64,
     /// Number of its first job.
     pub next_job: JobId,
+    /// Time at which it begins, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
     /// Id of the cluster that a survivor has belonged to; `None` for a restore.
     pub recovered_from: Option<String>,
 }
@@ -52,6 +54,13 @@ pub(super) struct Timeline {
     jobs_before: u64,
     recovered_from: Vec<String>,
     backup_ms: Option<u64>,
+    /// Highest number that a lost history may have given a version of a model.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) versions_lost: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Timeline {
@@ -109,23 +118,36 @@ impl State {
     }
 
     /// Returns a job number above those that lost continuations of this state have given.
+    #[must_use]
+    pub fn next_job_after_loss(&self, now_ms: u64) -> JobId {
+        JobId(self.next_job + self.numbers_used_in_loss(now_ms) + 1)
+    }
+
+    /// Returns a number that no version exceeds in the lost continuations of this state. It holds for all
+    /// names, because this state may lack some.
+    #[must_use]
+    pub fn last_version_after_loss(&self, now_ms: u64) -> u64 {
+        self.registry.last_number() + self.numbers_used_in_loss(now_ms)
+    }
+
+    /// Returns how far the lost continuations of this state can have counted.
     ///
     /// Two restores of one backup may share nothing but the time. So the number rises by one each
     /// second, faster than a fleet uses numbers. It counts from the oldest job, on which earlier and
     /// later states agree.
-    #[must_use]
-    pub fn next_job_after_loss(&self, now_ms: u64) -> JobId {
+    fn numbers_used_in_loss(&self, now_ms: u64) -> u64 {
         let since_ms = self.jobs().next().map_or(self.clock_ms, |job| job.submitted_ms);
         let seconds = if since_ms == 0 { 0 } else { now_ms.saturating_sub(since_ms) / 1000 };
-        JobId(self.next_job + JOBS_SKIPPED_MIN + seconds + 1)
+        JOBS_SKIPPED_MIN + seconds
     }
 
     /// Turns a state that is in no log into the first one of a new cluster.
     pub fn begin_history(&mut self, new: NewHistory) {
         self.timeline.record(new.epoch, self.last_job(), None);
         self.next_job = self.next_job.max(new.next_job.0.saturating_sub(1));
-        self.registry.skip_numbers();
+        self.registry.numbers_lost = self.last_version_after_loss(new.now_ms);
         let timeline = &mut self.timeline;
+        timeline.versions_lost = self.registry.numbers_lost;
         timeline.backup_ms = None;
         match new.recovered_from {
             Some(cluster) => timeline.recovered_from.push(cluster),

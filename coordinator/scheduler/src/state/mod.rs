@@ -290,8 +290,9 @@ impl From<Snapshot> for State {
             autoscalers,
             lent_hours,
             host_links,
-            registry,
+            mut registry,
         } = stored;
+        registry.numbers_lost = timeline.versions_lost;
         add_register_stages(&mut pipelines, register_stages);
         convert_in_stages(pipelines.values_mut().flat_map(|it| &mut it.spec.stages));
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));

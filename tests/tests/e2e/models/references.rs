@@ -199,5 +199,5 @@ fn versions_outlast_a_lost_database() {
     assert_eq!(ann.says("adapters card model:tone@1"), card);
     assert_eq!(generated(&ann, "model:tone@prod"), answer);
     // The record may have lacked later versions.
-    assert_eq!(ann.json("model register model:tone@1 tone")["version"], 1001);
+    assert!(ann.json("model register model:tone@1 tone")["version"].as_u64().unwrap() > 1002);
 }

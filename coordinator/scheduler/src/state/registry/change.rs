@@ -94,6 +94,11 @@ pub enum RegistryChange {
         /// The model.
         record: Box<RegisteredModel>,
     },
+    /// Keeps all later versions from the numbers that a lost history may have given.
+    SkipNumbers {
+        /// The highest of them.
+        up_to: u64,
+    },
 }
 
 impl Editor {
@@ -133,6 +138,7 @@ impl Editor {
 impl State {
     pub(in crate::state) fn change_registry(&mut self, change: RegistryChange) -> Outcome {
         self.registry = self.registry.changed(change, self.clock_ms).map_err(Refusal::Limit)?;
+        self.timeline.versions_lost = self.registry.numbers_lost;
         done(Vec::new())
     }
 }
@@ -167,6 +173,9 @@ impl Registry {
             RegistryChange::Recover { name, record } => {
                 next.models.entry(name).or_default().recover(*record);
             }
+            RegistryChange::SkipNumbers { up_to } => {
+                next.numbers_lost = self.numbers_lost.max(up_to);
+            }
         }
         Ok(next)
     }
@@ -196,6 +205,7 @@ impl Registry {
             }
             None => {}
         }
+        let numbers_lost = self.numbers_lost;
         let model = self.edit(name);
         if model.count() >= VERSIONS_PER_MODEL_MAX {
             return Err(format!(
@@ -206,7 +216,7 @@ impl Registry {
         if model.is_free() {
             model.owner.clone_from(&editor.user);
         }
-        model.last_number += 1;
+        model.last_number = model.last_number.max(numbers_lost) + 1;
         let (number, now_ms) = (model.last_number, stored.version.created_ms);
         model.versions.insert(number, stored.into());
         let mut moves = aliases.into_iter().map(|alias| (alias, Some(number)));

@@ -24,6 +24,10 @@ use model::RegisteredModel;
 pub struct Registry {
     /// A model whose versions were all removed stays, so that its numbers are not used again.
     models: OrdMap<ModelName, RegisteredModel>,
+    /// Highest number that a lost history may have given a version, under any name. A snapshot has it
+    /// in its timeline.
+    #[serde(skip)]
+    pub(in crate::state) numbers_lost: u64,
 }
 
 impl Registry {
@@ -39,11 +43,9 @@ impl Registry {
         self.models.is_empty()
     }
 
-    /// Keeps each model from the numbers that it may have used since a backup, or on a lost member.
-    pub(in crate::state) fn skip_numbers(&mut self) {
-        for name in Vec::from_iter(self.models.keys().cloned()) {
-            self.models.entry(name).or_default().skip_numbers();
-        }
+    /// Returns the highest number that any version has had, or may have had.
+    pub(in crate::state) fn last_number(&self) -> u64 {
+        self.models.values().map(|model| model.last_number).fold(self.numbers_lost, u64::max)
     }
 
     /// Iterates over the models that have versions, by name.
@@ -102,6 +104,10 @@ impl Registry {
         };
         match model.version(number) {
             Some(version) => Ok((VersionId { name: name.clone(), number }, version)),
+            None if number <= self.numbers_lost => Err(missing(format!(
+                "model `{name}` has no version {number}; it was removed, or a restore or recovery \
+                 has skipped its number"
+            ))),
             None if number <= model.last_number => {
                 Err(missing(format!("version {number} of model `{name}` was removed")))
             }

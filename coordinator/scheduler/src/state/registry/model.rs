@@ -14,8 +14,6 @@ use crate::state::clone_on_write::CloneOnWrite;
 /// the log, so another value needs a new protocol number.
 pub const ALIAS_MOVES_MAX: usize = 500;
 
-/// Numbers that a model skips in a new history, since the lost part of the old one may have used them.
-const NUMBERS_SKIPPED: u64 = 1_000;
 /// Versions in one entry of a recovery.
 const PART_VERSIONS: usize = 20;
 
@@ -48,12 +46,6 @@ impl RegisteredModel {
     /// Returns whether the model has no version, so that any user may take its name.
     pub(super) fn is_free(&self) -> bool {
         self.versions.is_empty()
-    }
-
-    /// Gives the next version a number that no lost one had: 1001 after 2, and 2001 after 1003.
-    pub fn skip_numbers(&mut self) {
-        let at_least = self.last_number + NUMBERS_SKIPPED / 2;
-        self.last_number = at_least.next_multiple_of(NUMBERS_SKIPPED);
     }
 
     /// Splits the model into copies with a few of its versions each, which fit an entry of the log.

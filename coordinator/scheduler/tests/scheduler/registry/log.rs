@@ -7,7 +7,7 @@ use fleetune_shared::JobId;
 use fleetune_shared::registry::VersionId;
 use serde_json::json;
 
-use super::{adapter, file};
+use super::{adapter, assert_refused, file};
 use crate::scenario::Fleet;
 
 /// Returns a fleet that has logged each kind of change. All versions of `gone` are removed.
@@ -85,13 +85,27 @@ fn a_recovery_takes_the_later_copy_of_a_model() {
 
 #[test]
 fn a_restored_fleet_skips_the_numbers_that_were_used_since_its_backup() {
-    let mut fleet = busy_fleet();
-    fleet.state.begin_history(NewHistory { epoch: 1, next_job: JobId(1), recovered_from: None });
-    assert_eq!(
-        ["q", "gone", "new"].map(|it| fleet.register("ann", it, 4)),
-        [1001, 1001, 1].map(Ok)
-    );
-    assert_eq!(fleet.number_of("q@prod"), Ok(2));
+    for (seconds, expected) in [(0, 1003), (5, 1008)] {
+        let mut fleet = busy_fleet();
+        let now_ms = fleet.state.clock_ms() + seconds * 1_000;
+        let new = NewHistory { epoch: 1, next_job: JobId(1), now_ms, recovered_from: None };
+        fleet.state.begin_history(new);
+        fleet.state = serde_json::from_str(&json!(fleet.state).to_string()).unwrap();
+        let numbers = ["q", "gone", "new"].map(|it| fleet.register("root", it, 4));
+        assert_eq!(numbers, [expected; 3].map(Ok));
+        assert_eq!(fleet.number_of("q@prod"), Ok(2));
+        assert_refused(fleet.number_of("q@500"), "has skipped its number");
+    }
+}
+
+#[test]
+fn skipped_numbers_stay_skipped_in_a_snapshot_without_models() {
+    let mut fleet = Fleet::new();
+    for up_to in [2_000, 1_000] {
+        fleet.change_registry(RegistryChange::SkipNumbers { up_to }).unwrap();
+    }
+    fleet.state = serde_json::from_str(&json!(fleet.state).to_string()).unwrap();
+    assert_eq!([1, 2].map(|blob| fleet.register("ann", "q", blob)), [Ok(2_001), Ok(2_002)]);
 }
 
 #[test]
