@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_proto::routes;
+use fleetune_proto::routes::messages::TransferModelRequest;
 use fleetune_shared::registry::{
     AliasRequest, ModelLine, ModelName, ModelView, PromoteRequest, Promotion, RegisterReply,
     RegisterRequest, RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
@@ -21,6 +22,7 @@ pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
         .unary(routes::GET_VERSION, version)
         .unary(routes::SET_ALIAS, set_alias)
         .unary(routes::PROMOTE, promote)
+        .unary(routes::TRANSFER_MODEL, transfer)
         .unary(routes::REMOVE_MODEL, remove)
 }
 
@@ -52,6 +54,10 @@ async fn set_alias(coordinator: Arc<Coordinator>, call: Call<AliasRequest>) -> R
 
 async fn promote(coordinator: Arc<Coordinator>, call: Call<PromoteRequest>) -> Reply<Promotion> {
     Box::pin(registry::promote(&coordinator, &call.caller, call.request)).await
+}
+
+async fn transfer(coordinator: Arc<Coordinator>, call: Call<TransferModelRequest>) -> Reply<()> {
+    registry::transfer(&coordinator, &call.caller, call.request).await
 }
 
 async fn remove(

@@ -1,16 +1,17 @@
-//! Moves of aliases, and removal of versions.
+//! Moves of aliases, transfers of names, and removal of versions.
 
 use std::sync::Arc;
 
+use fleetune_proto::routes::messages::TransferModelRequest;
 use fleetune_scheduler::registry::removal::{removal, selected};
 use fleetune_scheduler::serving::model::ModelOrigin;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
 use fleetune_scheduler::state::{Command, Refusal, State};
-use fleetune_shared::Removal;
 use fleetune_shared::registry::{
     Alias, AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
 };
+use fleetune_shared::{Removal, Role};
 
 use super::views::model;
 use crate::coordinator::Coordinator;
@@ -64,6 +65,26 @@ fn target_of(
         )),
         _ => Ok((!remove).then_some(id.number)),
     }
+}
+
+/// Gives a name to a user who can register versions. The gate admits only admins.
+pub(crate) async fn transfer(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    TransferModelRequest { name, owner }: TransferModelRequest,
+) -> Result<(), Error> {
+    caller.set_subject(format!("{name} to {owner}"));
+    coordinator.node.read_barrier().await?;
+    let admits_own_account = coordinator.security.admits_own_account;
+    let user =
+        coordinator.state(|state| Caller::of_owner(state, owner.as_str(), admits_own_account));
+    if user.is_none_or(|user| user.require(Role::Submitter, "register models").is_err()) {
+        return Err(Error::Invalid(format!(
+            "`{owner}` has no token of a submitter or an admin, and so cannot own a model"
+        )));
+    }
+    let change = RegistryChange::Transfer { name, owner: owner.to_string() };
+    once::propose(coordinator, caller, Command::Registry(change)).await
 }
 
 /// Removes all versions that a request selects, or none.

@@ -19,7 +19,7 @@ mod register;
 pub(crate) mod scores;
 mod views;
 
-pub(crate) use changes::{remove, set_alias};
+pub(crate) use changes::{remove, set_alias, transfer};
 pub use draft::CARD_BYTES_MAX;
 pub(crate) use promotion::promote;
 pub(crate) use register::register;

@@ -1,5 +1,6 @@
 //! Editors of registered models, and their rights.
 
+use fleetune_scheduler::registry::disclosure::private_base_of_stage;
 use fleetune_scheduler::state::State;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
@@ -13,7 +14,7 @@ use crate::error::Error;
 
 /// Returns the caller as an editor. `user` is the name that the request gives, if any.
 pub(crate) fn editor(caller: &Caller, user: String) -> Result<Editor, Error> {
-    Ok(Editor { user: owner_of(caller, user)?, is_admin: caller.is_admin() })
+    Ok(Editor { user: owner_of(caller, user)?, is_admin: caller.is_admin(), keeps_owner: true })
 }
 
 /// Returns the owner that a name has after `editor` has registered a version, if the editor may do so.
@@ -22,7 +23,7 @@ pub(crate) fn owner_after(
     name: &ModelName,
     editor: &Editor,
 ) -> Result<String, Error> {
-    let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
+    let Some(model) = Registry::of(state).named(name) else { return Ok(editor.user.clone()) };
     editor.require_own_to_register(name, model).map_err(Error::Denied)?;
     Ok(model.owner.clone())
 }
@@ -34,10 +35,25 @@ pub(super) fn require_registrable(
     pipeline: &PipelineSpec,
 ) -> Result<(), Error> {
     let Some((stage, spec)) = pipeline.register_stage() else { return Ok(()) };
-    let owner = caller_of(coordinator, state, &pipeline.user).and_then(|caller| {
-        owner_after(state, &spec.model, &editor(&caller, pipeline.user.clone())?)
-    });
-    owner.map(drop).map_err(|why| Error::Denied(format!("stage `{}`: {why}", stage.name)))
+    let of_stage = |why: String| format!("stage `{}`: {why}", stage.name);
+    let denied = |why: Error| Error::Denied(of_stage(why.to_string()));
+    let caller = caller_of(coordinator, state, &pipeline.user).map_err(denied)?;
+    let editor = editor(&caller, pipeline.user.clone()).map_err(denied)?;
+    owner_after(state, &spec.model, &editor).map_err(denied)?;
+    let room = Registry::of(state).require_registrable(&spec.model, &spec.aliases, &editor);
+    room.map_err(|why| Error::LimitExceeded(of_stage(why)))?;
+    let source = stage.needs.first().and_then(|need| pipeline.stages.get(need.stage as usize));
+    if let Some(source) = source.filter(|_| !editor.is_admin)
+        && let Some(base) = private_base_of_stage(state, &pipeline.user, source)
+    {
+        let (id, user) = (base.id, &base.spec.user);
+        return Err(Error::Denied(of_stage(format!(
+            "the base of `{}` is the result of job {id}, and every user could load it; ask `{user}` \
+             to register job {id} first",
+            source.name
+        ))));
+    }
+    Ok(())
 }
 
 /// Returns the user of a pipeline with the rights that they have now.

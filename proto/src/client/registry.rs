@@ -9,6 +9,7 @@ use fleetune_shared::registry::{
 
 use super::{Client, ClientError, ErrorCode};
 use crate::routes;
+use crate::routes::messages::TransferModelRequest;
 
 /// A client's requests about registered models.
 #[derive(Clone, Copy)]
@@ -74,6 +75,14 @@ impl Models<'_> {
     /// Any [`ClientError`], also if the model is another user's. A failed test is no error.
     pub async fn promote(self, request: &PromoteRequest) -> Result<Promotion, ClientError> {
         self.0.ask(routes::PROMOTE, request).await
+    }
+
+    /// Gives a name another owner.
+    ///
+    /// # Errors
+    /// Any [`ClientError`], also if the caller is no admin.
+    pub async fn transfer(self, request: &TransferModelRequest) -> Result<(), ClientError> {
+        self.0.ask(routes::TRANSFER_MODEL, request).await
     }
 
     /// Removes versions.

@@ -2,6 +2,7 @@
 //!
 //! The first field of a request is its subject, if its rule [is named](super::rule::Rule::is_named).
 
+use fleetune_shared::registry::ModelName;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
 use fleetune_shared::{
     AgentName, AnnotatedSubmission, AnnotationChange, Attempt, BlobHash, JobId, JobSelection,
@@ -138,6 +139,13 @@ pub struct ShareRequest {
     pub user: UserName,
     /// Whether the access of the user ends.
     pub undo: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TransferModelRequest {
+    pub name: ModelName,
+    /// The new owner.
+    pub owner: UserName,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -34,7 +34,7 @@ use super::messages::{
     JobEvent, JobsChanged, JoinTokenRequest, LastBackup, LogLine, LogsRequest, MemberTokenRequest,
     MembersReply, NameCheckpointRequest, NewUser, Outcome, PriorityRequest, RemoveRequest,
     ResumeRequest, Revocation, ScrubProgress, ShareRequest, StopRequest, SubmitReply,
-    SubmitRequest, TokenReply, WatchRequest, WorkRequest,
+    SubmitRequest, TokenReply, TransferModelRequest, WatchRequest, WorkRequest,
 };
 use super::route::{Replies, Route};
 use super::rule::{self, Open, Rule, allow, change, read};
@@ -184,6 +184,8 @@ routes! {
     GET_VERSION = "Registry/GetVersion": VersionQuery => Option<VersionDetails>, rule::READ_MODELS;
     SET_ALIAS = "Registry/SetAlias": AliasRequest => ModelView, rule::SET_ALIAS;
     PROMOTE = "Registry/Promote": PromoteRequest => Promotion, rule::SET_ALIAS;
+    TRANSFER_MODEL = "Registry/Transfer": TransferModelRequest => (),
+        change(Admin, "transfer model", "transfer models");
     REMOVE_MODEL = "Registry/Remove": RemoveModelRequest => RemoveModelReply,
         change(Submitter, "remove model", "remove models");
 }

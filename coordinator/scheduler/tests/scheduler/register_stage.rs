@@ -72,7 +72,7 @@ fn register_with(
         "author": user, "created_ms": 0, "origin": {"name": "job:1"}, "base_name": "",
         "weights": {"model_files": [stored], "adapter_files": [], "model": model()},
     });
-    let editor = Editor { user: user.into(), is_admin: false };
+    let editor = Editor { user: user.into(), is_admin: false, keeps_owner: true };
     let result = StageVersion::Ready {
         version: serde_json::from_value(version).unwrap(),
         editor,

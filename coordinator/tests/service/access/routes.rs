@@ -85,6 +85,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
             "oa",
             true,
         ),
+        ("Registry/Transfer", json(r#"{"name": "qtype", "owner": "nobody"}"#), "a", true),
         ("Registry/Remove", json(r#"{"versions": ["qtype@2"], "dry_run": true}"#), "oa", true),
         ("Members/List", none(), USERS, false),
         ("Members/Remove", none(), "a", true),

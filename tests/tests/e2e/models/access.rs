@@ -181,3 +181,45 @@ fn names_and_notes_stay_text() {
         assert!(!text.contains(|it: char| it.is_control() && it != '\n'), "{text:?}");
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_name_keeps_its_owner_until_an_admin_transfers_it() {
+    let lab = Lab::new(1);
+    let [ann, bob, _vic] = ["ann", "bob", "vic --role viewer"].map(|name| lab.user(name));
+    let register = format!("model register {} tone", small_model().display());
+    ann.json(&register);
+    ann.json("model remove tone");
+    bob.refused(&register, "belongs to `ann`");
+    ann.refused("model transfer tone bob", "requires the role admin");
+    for user in ["vic", "nobody"] {
+        lab.admin.refused(&format!("model transfer tone {user}"), "cannot own a model");
+    }
+    assert_eq!(lab.admin.json("model transfer tone bob")["owner"], "bob");
+    ann.refused(&register, "belongs to `bob`");
+    assert_eq!(bob.json(&register)["version"], 2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_that_could_not_register_its_result_is_refused_at_submission() {
+    let lab = Lab::new(1);
+    let _agent = lab.agent();
+    let [ann, bob] = ["ann", "bob"].map(|name| lab.user(name));
+    let aliases = String::from_iter((0..50).map(|day| format!(" --alias day-{day}")));
+    bob.json(&format!("model register {} full{aliases}", small_model().display()));
+    recipe(&ann, "ship", "A ship.", &json!({"max_steps": 2}));
+    ann.json("submit ship.json --wait");
+    ann.json("merge job:1 --fleet --wait");
+    ann.json("job share 2 --with bob");
+    for (keys, name, why) in [
+        (json!({}), "full", "at most 50 aliases"),
+        (json!({"model_name_or_path": "job:2"}), "tone", "ask `ann` to register job 2"),
+    ] {
+        recipe(&bob, "sea", "The sea.", &keys);
+        let keep = json!({"register": name, "of": "sft", "alias": "prod"});
+        let stages = json!({"sft": {"recipe": "sea.json"}, "keep": keep});
+        bob.write("p.json", &json!({"name": "p", "stages": stages}).to_string());
+        bob.refused("pipeline p.json", why);
+    }
+}

@@ -3,6 +3,7 @@
 mod promote;
 mod register;
 mod remove;
+mod transfer;
 mod upload;
 
 use clap::{Args, Subcommand};
@@ -43,6 +44,7 @@ pub(crate) enum Model {
         #[command(flatten)]
         length: Length,
     },
+    Transfer(transfer::Transfer),
     Remove(remove::Remove),
 }
 
@@ -70,6 +72,7 @@ impl Model {
             Self::Alias(alias) => block_on(alias.run(context)),
             Self::List { length, user } => block_on(list(context, length, &user)),
             Self::Show { model, length } => block_on(show(context, &model, length)),
+            Self::Transfer(transfer) => block_on(transfer.run(context)),
             Self::Remove(remove) => block_on(remove.run(context)),
         }
     }

@@ -17,8 +17,8 @@ const NAMED_MAX: usize = 8;
 ///
 /// A version stays while an alias stands for it, or while a job, sweep or pipeline that has not ended
 /// uses it. A version that is being served stays unless you give --yes or answer a question. If one
-/// version stays, nothing is removed. A number is never used again. A name without versions is free
-/// for any user. At a terminal, the command asks first.
+/// version stays, nothing is removed. A number is never used again. A name without versions keeps
+/// its owner. At a terminal, the command asks first.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
     /// A version such as qtype@2, or a name for all its versions

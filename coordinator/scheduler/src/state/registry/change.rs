@@ -3,6 +3,8 @@
 //! The owner of a name is checked here as well as by the leader, because two users can register a new
 //! name at the same time.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::RequestId;
 use fleetune_shared::registry::{
     Alias, GateDecision, GateTest, ModelName, ModelRef, ModelVersion, PromotionOutcome, TestScores,
@@ -31,6 +33,9 @@ pub struct Editor {
     pub user: String,
     /// Whether the user may change the models of others.
     pub is_admin: bool,
+    /// Whether a name without versions keeps its owner. In entries without this key, the editor takes it.
+    #[serde(default)]
+    pub keeps_owner: bool,
 }
 
 /// Change of the registry.
@@ -79,6 +84,13 @@ pub enum RegistryChange {
         /// Sender of the request.
         editor: Editor,
     },
+    /// Gives a name another owner. The leader checks that an admin asks for it.
+    Transfer {
+        /// Name of the model, which need not have versions.
+        name: ModelName,
+        /// The new owner.
+        owner: String,
+    },
     /// Replaces the test scores of a version. The leader chooses them, since that rule may change.
     SetTests {
         /// The version.
@@ -105,7 +117,11 @@ impl Editor {
     /// Returns whether the editor may change a model.
     #[must_use]
     pub fn may_change(&self, model: &RegisteredModel) -> bool {
-        self.is_admin || model.is_free() || model.owner == self.user
+        self.is_admin || self.takes(model) || model.owner == self.user
+    }
+
+    fn takes(&self, model: &RegisteredModel) -> bool {
+        model.is_empty() && !self.keeps_owner
     }
 
     /// Returns an error unless the editor may change a model.
@@ -131,7 +147,8 @@ impl Editor {
         name: &ModelName,
         model: &RegisteredModel,
     ) -> Result<(), String> {
-        self.require_own(name, model).map_err(|why| why + ", so choose another name")
+        self.require_own(name, model)
+            .map_err(|why| why + ", so choose another name, or ask an admin to transfer this one")
     }
 }
 
@@ -169,6 +186,12 @@ impl Registry {
             RegistryChange::Remove { versions, editor } => {
                 versions.iter().try_for_each(|id| next.remove(id, &editor))?;
             }
+            RegistryChange::Transfer { name, owner } => {
+                if self.named(&name).is_none() {
+                    self.model(&name)?;
+                }
+                next.edit(&name).owner = owner;
+            }
             RegistryChange::SetTests { to, tests } => next.set_tests(&to, tests)?,
             RegistryChange::Recover { name, record } => {
                 next.models.entry(name).or_default().recover(*record);
@@ -178,6 +201,37 @@ impl Registry {
             }
         }
         Ok(next)
+    }
+
+    /// Checks that an editor can add a version with these aliases to a model.
+    ///
+    /// # Errors
+    /// A message for users about the owner or a limit.
+    pub fn require_registrable(
+        &self,
+        name: &ModelName,
+        aliases: &[Alias],
+        editor: &Editor,
+    ) -> Result<(), String> {
+        let model = self.named(name);
+        match model {
+            Some(model) => editor.require_own_to_register(name, model)?,
+            None if self.models.len() >= MODELS_MAX => {
+                return Err(format!(
+                    "the fleet has used {MODELS_MAX} names of models, which is the limit; add a \
+                     version to one of your models, or ask an admin to transfer a name"
+                ));
+            }
+            None => {}
+        }
+        if model.is_some_and(|model| model.count() >= VERSIONS_PER_MODEL_MAX) {
+            return Err(format!(
+                "model `{name}` has {VERSIONS_PER_MODEL_MAX} versions, which is the limit; `fleetune \
+                 model remove {name}@NUMBER` removes one"
+            ));
+        }
+        let known = model.into_iter().flat_map(|model| model.aliases.keys());
+        require_few_aliases(name, BTreeSet::from_iter(known.chain(aliases)).len())
     }
 
     /// Returns a model for a change, which is counted.
@@ -194,26 +248,15 @@ impl Registry {
         aliases: Vec<Alias>,
         editor: &Editor,
     ) -> Result<(), String> {
-        match self.models.get(name) {
-            Some(model) if model.registered_by(&stored.request).is_some() => return Ok(()),
-            Some(model) => editor.require_own_to_register(name, model)?,
-            None if self.models.len() >= MODELS_MAX => {
-                return Err(format!(
-                    "the fleet has used {MODELS_MAX} names of models, which is the limit; add a \
-                     version to one of your models, or take the name of a removed one"
-                ));
-            }
-            None => {}
+        let known = self.named(name);
+        if known.is_some_and(|model| model.registered_by(&stored.request).is_some()) {
+            return Ok(());
         }
+        self.require_registrable(name, &aliases, editor)?;
+        let takes_name = known.is_none_or(|model| editor.takes(model));
         let numbers_lost = self.numbers_lost;
         let model = self.edit(name);
-        if model.count() >= VERSIONS_PER_MODEL_MAX {
-            return Err(format!(
-                "model `{name}` has {VERSIONS_PER_MODEL_MAX} versions, which is the limit; `fleetune \
-                 model remove {name}@NUMBER` removes one"
-            ));
-        }
-        if model.is_free() {
+        if takes_name {
             model.owner.clone_from(&editor.user);
         }
         model.last_number = model.last_number.max(numbers_lost) + 1;
@@ -238,13 +281,7 @@ impl Registry {
         self.find(&ModelRef { name: name.clone(), choice: Some(choice) })?;
         let model = self.edit(name);
         model.move_alias((alias, number), tests, &editor.user, now_ms);
-        if model.aliases.len() > ALIASES_PER_MODEL_MAX {
-            return Err(format!(
-                "a model has at most {ALIASES_PER_MODEL_MAX} aliases; `fleetune model alias {name} \
-                 ALIAS --remove` removes one"
-            ));
-        }
-        Ok(())
+        require_few_aliases(name, model.aliases.len())
     }
 
     fn remove(&mut self, id: &VersionId, editor: &Editor) -> Result<(), String> {
@@ -259,7 +296,7 @@ impl Registry {
             ));
         }
         model.versions.remove(number);
-        if model.is_free() {
+        if model.is_empty() {
             model.history.clear();
         }
         Ok(())
@@ -272,4 +309,14 @@ impl Registry {
         }
         Ok(())
     }
+}
+
+fn require_few_aliases(name: &ModelName, count: usize) -> Result<(), String> {
+    if count > ALIASES_PER_MODEL_MAX {
+        return Err(format!(
+            "a model has at most {ALIASES_PER_MODEL_MAX} aliases; `fleetune model alias {name} ALIAS \
+             --remove` removes one"
+        ));
+    }
+    Ok(())
 }

@@ -22,7 +22,7 @@ use model::RegisteredModel;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Registry {
-    /// A model whose versions were all removed stays, so that its numbers are not used again.
+    /// A model whose versions were all removed stays, with its owner and its last number.
     models: OrdMap<ModelName, RegisteredModel>,
     /// Highest number that a lost history may have given a version, under any name. A snapshot has it
     /// in its timeline.
@@ -50,7 +50,7 @@ impl Registry {
 
     /// Iterates over the models that have versions, by name.
     pub fn models(&self) -> impl Iterator<Item = (&ModelName, &RegisteredModel)> {
-        self.models.iter().filter(|(_, model)| !model.is_free())
+        self.models.iter().filter(|(_, model)| !model.is_empty())
     }
 
     /// Iterates over the models that have changed since the registry was `earlier`, also the removed ones.
@@ -82,9 +82,15 @@ impl Registry {
     /// # Errors
     /// A message for users if there is none.
     pub fn model(&self, name: &ModelName) -> Result<&RegisteredModel, String> {
-        self.models.get(name).filter(|model| !model.is_free()).ok_or_else(|| {
+        self.models.get(name).filter(|model| !model.is_empty()).ok_or_else(|| {
             format!("no model is registered as `{name}`; `fleetune model list` lists the models")
         })
+    }
+
+    /// Returns a model, also if all its versions were removed.
+    #[must_use]
+    pub fn named(&self, name: &ModelName) -> Option<&RegisteredModel> {
+        self.models.get(name)
     }
 
     /// Returns the version that a reference means now.

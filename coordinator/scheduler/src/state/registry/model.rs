@@ -21,7 +21,7 @@ const PART_VERSIONS: usize = 20;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisteredModel {
-    /// User who has registered its first version; empty if unknown.
+    /// User who has registered its first version, or whom an admin has given it; empty if unknown.
     pub owner: String,
     /// Number of the version of each alias.
     pub aliases: BTreeMap<Alias, u64>,
@@ -43,8 +43,8 @@ pub(super) struct StoredVersion {
 }
 
 impl RegisteredModel {
-    /// Returns whether the model has no version, so that any user may take its name.
-    pub(super) fn is_free(&self) -> bool {
+    /// Returns whether the model has no version.
+    pub(super) fn is_empty(&self) -> bool {
         self.versions.is_empty()
     }
 

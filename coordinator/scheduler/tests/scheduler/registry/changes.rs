@@ -4,8 +4,10 @@ use fleetune_scheduler::documented_limits::{
     ALIAS_MOVES_MAX, ALIASES_PER_MODEL_MAX, MODELS_MAX, VERSIONS_PER_MODEL_MAX,
 };
 use fleetune_scheduler::registry::views::{lines, view};
-use fleetune_scheduler::state::registry::change::RegistryChange;
+use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
+use fleetune_shared::RequestId;
 use fleetune_shared::registry::{ModelView, VersionId};
+use serde_json::json;
 
 use super::{adapter, assert_refused, editor};
 use crate::scenario::Fleet;
@@ -13,6 +15,23 @@ use crate::scenario::Fleet;
 fn shown(fleet: &Fleet, reader: &str) -> ModelView {
     let name = "q".parse().unwrap();
     view(&name, fleet.registry().model(&name).unwrap(), &editor(reader))
+}
+
+fn transfer(name: &str, owner: &str) -> RegistryChange {
+    RegistryChange::Transfer { name: name.parse().unwrap(), owner: owner.into() }
+}
+
+#[test]
+fn a_released_entry_still_takes_a_name_without_versions() {
+    let mut fleet = Fleet::new();
+    fleet.register("ann", "q", 1).unwrap();
+    fleet.remove_models("ann", &["q"]).unwrap();
+    let editor: Editor = serde_json::from_value(json!({"user": "bob", "is_admin": false})).unwrap();
+    let (request, name) = (RequestId("old".into()), "q".parse().unwrap());
+    let version = Box::new(adapter(2));
+    let change = RegistryChange::Register { request, name, version, aliases: Vec::new(), editor };
+    fleet.change_registry(change).unwrap();
+    assert_eq!(shown(&fleet, "ann").owner, "bob");
 }
 
 #[test]
@@ -30,7 +49,11 @@ fn a_number_is_never_used_again_not_even_by_the_next_owner_of_the_name() {
     fleet.remove_models("ann", &["q"]).unwrap();
     assert_refused(fleet.number_of("q"), "no model is registered as `q`");
     assert_eq!(lines(fleet.registry()), []);
-    assert_eq!(fleet.register("bob", "q", 4), Ok(4));
+    assert_refused(fleet.register("bob", "q", 4), "belongs to `ann`");
+    fleet.change_registry(transfer("q", "bob")).unwrap();
+    assert_refused(fleet.change_registry(transfer("none", "bob")), "no model is registered");
+    assert_refused(fleet.register("ann", "q", 4), "belongs to `bob`");
+    assert_eq!(fleet.register("root", "q", 4), Ok(4));
     let model = shown(&fleet, "ann");
     assert_eq!((model.owner.as_str(), model.can_change, model.history.len()), ("bob", false, 0));
     assert_eq!(fleet.register("bob", "other", 5), Ok(1));
@@ -117,6 +140,12 @@ fn one_alias_too_many_refuses_the_whole_registration() {
     let aliases = Vec::from_iter(aliases.iter().map(String::as_str));
     fleet.register_as("ann", "first", "q", &adapter(1), &aliases).unwrap();
     assert_refused(fleet.set_alias("ann", "q", "more", Some(1)), "at most 50 aliases");
+    let check = |alias: &str| {
+        let (name, aliases) = ("q".parse().unwrap(), [alias.parse().unwrap()]);
+        fleet.registry().require_registrable(&name, &aliases, &editor("ann"))
+    };
+    assert_eq!(check("a0"), Ok(()));
+    assert_refused(check("more"), "at most 50 aliases");
     let second = fleet.register_as("ann", "second", "q", &adapter(2), &["a0", "more"]);
     assert_refused(second, "at most 50 aliases");
     assert_eq!(fleet.register_as("ann", "third", "q", &adapter(2), &["a0"]), Ok(2));
@@ -142,5 +171,5 @@ fn a_full_fleet_takes_only_names_that_it_has_used() {
     }
     fleet.remove_models("ann", &["m0"]).unwrap();
     assert_refused(fleet.register("bob", "new", 2), "which is the limit");
-    assert_eq!((fleet.register("bob", "m0", 2), fleet.register("ann", "m1", 2)), (Ok(2), Ok(2)));
+    assert_eq!((fleet.register("ann", "m0", 2), fleet.register("ann", "m1", 2)), (Ok(2), Ok(2)));
 }

@@ -56,7 +56,7 @@ fn a_snapshot_and_the_log_give_the_same_models_and_the_same_next_numbers() {
     fleet.state = restored;
     assert_eq!(fleet.registry().find(&"q@1".parse().unwrap()).unwrap().1.tests.len(), 1);
     assert_eq!(fleet.register("ann", "q", 2), Ok(2), "a retry");
-    assert_eq!((fleet.register("ann", "q", 4), fleet.register("ann", "gone", 4)), (Ok(3), Ok(2)));
+    assert_eq!((fleet.register("ann", "q", 4), fleet.register("bob", "gone", 4)), (Ok(3), Ok(2)));
 }
 
 #[test]

@@ -25,7 +25,7 @@ const ADAPTER_BYTES: u64 = 10;
 
 /// Returns an editor. Only `root` is an admin.
 fn editor(user: &str) -> Editor {
-    Editor { user: user.into(), is_admin: user == "root" }
+    Editor { user: user.into(), is_admin: user == "root", keeps_owner: true }
 }
 
 fn file(name: &str, blob: u8, bytes: u64) -> ArtifactFile {
