@@ -3,19 +3,21 @@
 //! A job or a registered version knows the files of its base by their hashes, and `adapters pull` records them. Any other
 //! adapter has only the name in its configuration.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::registry::{ModelRef, ModelVersion};
-use fleetune_shared::{ArtifactKind, JobRef};
+use fleetune_shared::registry::{ModelRef, ModelVersion, is_tensor_file, names_stored_weights};
+use fleetune_shared::{ArtifactKind, BlobHash, JobRef};
 
 use super::base_files::{announce_download, local_copy, stored_base};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
 use super::names::{
-    fetch_weights, is_hub_adapter, path_of, result_in, source_of, source_of_version, version_in,
+    fetch_weights, is_hub_adapter, name_on_hub, path_of, result_in, source_of, source_of_version,
+    version_in,
 };
 use super::of_job::recipe_of;
 use crate::Failure;
@@ -188,22 +190,53 @@ pub(super) fn names_model(recipe: &RecipeKeys) -> bool {
     recipe.model_name_or_path.is_some() || recipe.swept("model_name_or_path").is_some()
 }
 
-/// Gives a recipe without a model the base of its `init_adapter`, and returns `files` of that base.
+/// Gives a recipe without a model the base of its initial `adapters`, and returns `files` of that base.
 /// `folder` is the recipe's.
 pub(super) async fn inherit_base(
     context: &Context,
     folder: &Path,
-    recipe: &mut RecipeKeys,
+    (recipe, adapters): (&mut RecipeKeys, &BTreeSet<String>),
     files: ModelFiles,
 ) -> Result<Option<ModelSource>, Failure> {
-    let has_model = names_model(recipe);
-    let Some(adapter) = recipe.init_adapter.as_ref().filter(|_| !has_model) else {
-        return Ok(None);
-    };
-    let adapter = Named::find(context, folder, adapter, ModelFiles::Adapter).await?;
-    let (name, base) = adapter.base(context, folder, files).await?;
+    let mut found = Vec::new();
+    for name in adapters {
+        found.push(Named::find(context, folder, name, ModelFiles::Adapter).await?);
+    }
+    let Some(first) = found.first() else { return Ok(None) };
+    if BTreeSet::from_iter(found.iter().filter_map(Named::base_tensors)).len() > 1 {
+        return Err(Failure::new("recipe", "the values of `init_adapter` have different bases")
+            .hint("run one sweep for each base"));
+    }
+    let (name, base) = first.base(context, folder, files).await?;
     recipe.model_name_or_path = Some(name);
     Ok(Some(base))
+}
+
+/// Returns whether a recipe's model is only the name under which the fleet knows the base of one of its
+/// `adapters`, as in the printed recipe of a job that has inherited its base.
+pub(super) async fn names_stored_base(
+    context: &Context,
+    folder: &Path,
+    (recipe, adapters): (&RecipeKeys, &BTreeSet<String>),
+) -> Result<bool, Failure> {
+    let Some(model) = &recipe.model_name_or_path else { return Ok(false) };
+    let is_found_otherwise = is_there(&path_in(folder, model))
+        || names_stored_weights(model)
+        || name_on_hub(folder, model).is_some();
+    if is_found_otherwise || recipe.swept("model_name_or_path").is_some() {
+        return Ok(false);
+    }
+    for name in adapters.iter().filter(|name| names_stored_weights(name)) {
+        let recorded = match Named::find(context, folder, name, ModelFiles::Adapter).await? {
+            Named::Job(weights) => recipe_of(&weights.job)?.model_name_or_path,
+            Named::Version(it) => Some(it.version.base_name.clone()),
+            Named::Local(_) => None,
+        };
+        if recorded.as_ref() == Some(model) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Model or adapter that a name refers to.
@@ -246,6 +279,17 @@ impl Named {
                 path.join("adapter_config.json").exists() && !path.join("config.json").exists()
             }
         }
+    }
+
+    /// Returns the hashes of the tensors of an adapter's base; `None` unless the fleet knows them.
+    fn base_tensors(&self) -> Option<BTreeSet<BlobHash>> {
+        let files = match self {
+            Self::Job(weights) => base_files(&weights.job),
+            Self::Version(it) => it.version.weights.model_files.clone(),
+            Self::Local(_) => return None,
+        };
+        let tensors = files.iter().filter(|file| is_tensor_file(file.name.as_str()));
+        self.is_adapter().then(|| tensors.map(|file| file.blob).collect())
     }
 
     /// Returns the local path of a whole model, or of any weights of the fleet.

@@ -15,7 +15,7 @@ use fleetune_shared::registry::weight_names;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 use tokio::time::timeout;
 
-use super::adapter_base::{inherit_base, names_model};
+use super::adapter_base::{inherit_base, names_model, names_stored_base};
 use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
@@ -257,10 +257,7 @@ impl RecipeOnDisk {
         let files =
             if adds_tokens && files == ModelFiles::ListedWeights { ModelFiles::All } else { files };
         let adapters = self.names(&InputSlot::Adapter, self.file.init_adapter.as_ref());
-        let mut inherited = match adapters.is_empty() {
-            true => self.stage_base.clone(),
-            false => inherit_base(context, &self.folder, &mut self.file, files).await?,
-        };
+        let mut inherited = Box::pin(self.inherited_base(context, &adapters, files)).await?;
         for name in self.names(&InputSlot::Model, self.file.model_name_or_path.as_ref()) {
             let model = match inherited.take() {
                 Some(base) => base,
@@ -309,6 +306,30 @@ impl RecipeOnDisk {
             }
         }
         Ok(())
+    }
+
+    /// Returns `files` of the base that the recipe takes from its initial `adapters`, or from their stage.
+    async fn inherited_base(
+        &mut self,
+        context: &Context,
+        adapters: &BTreeSet<String>,
+        files: ModelFiles,
+    ) -> Result<Option<ModelSource>, Failure> {
+        if adapters.is_empty() {
+            return Ok(self.stage_base.clone());
+        }
+        let inherits = !names_model(&self.file)
+            || (self.filler(&InputSlot::Model) == Filler::Disk
+                && names_stored_base(context, &self.folder, (&self.file, adapters)).await?);
+        if !inherits {
+            return Ok(None);
+        }
+        inherit_base(context, &self.folder, (&mut self.file, adapters), files).await
+    }
+
+    /// Returns whether the recipe has named a version by an alias, or as the newest. Follows [`Self::fetch`].
+    pub(crate) fn names_moving_version(&self) -> bool {
+        self.versions.iter().any(|(written, pinned)| written != pinned)
     }
 
     /// Gives each name of a registered version its number, so that the job records which one it has got.

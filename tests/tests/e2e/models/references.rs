@@ -201,3 +201,33 @@ fn versions_outlast_a_lost_database() {
     // The record may have lacked later versions.
     assert!(ann.json("model register model:tone@1 tone")["version"].as_u64().unwrap() > 1002);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_version_is_a_parent_and_is_cloned_as_its_job_is() {
+    let lab = Lab::new(1);
+    let (_agent, ann) = (lab.agent(), lab.user("ann"));
+    for seed in [1, 2] {
+        recipe(&ann, "ship", "A ship.", &json!({"max_steps": 1, "seed": seed}));
+        ann.json("submit ship.json --wait");
+        ann.json(&format!("model register {seed} tone"));
+    }
+    let printed = ann.json("job clone 1 --print");
+    assert_eq!(ann.json("job clone model:tone@1 --print"), printed);
+
+    let mut keys = json!({"max_steps": 1, "model_name_or_path": null});
+    keys["init_adapter"] = json!("model:tone@1");
+    recipe(&ann, "sea", "The sea.", &keys);
+    ann.json("submit sea.json --wait");
+    ann.write("again.json", &ann.json("job clone 3 --print")["recipe"].to_string());
+    ann.json("submit again.json --dry-run");
+
+    keys["init_adapter"] = Value::Null;
+    keys["sweep"] = json!({"parameters": {"init_adapter": ["model:tone@1", "model:tone@2"]}});
+    recipe(&ann, "both", "The sea.", &keys);
+    ann.json("sweep both.json --dry-run");
+
+    ann.json("job remove 1 --yes");
+    ann.refused("job clone model:tone@1", "keeps no rows");
+    assert_eq!(ann.json("job clone model:tone@1 --print")["recipe"]["seed"], 1);
+}

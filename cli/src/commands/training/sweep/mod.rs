@@ -329,15 +329,25 @@ async fn add_values(
     set: &SetArgs,
 ) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
+    let mut names_alias = false;
     let (submitter, spec) = match recipe {
         Some(recipe) => {
             let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
-            Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?
+            let found = Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?;
+            names_alias = disk.names_moving_version();
+            found
         }
         None => Box::pin(added_values::with_added_values(context, name, set.changes()?)).await?,
     };
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
-    control::adjust(&sender, name, adjustment, output).await?;
+    let advised = |failure: Failure| match names_alias {
+        true => failure.hint(
+            "if an alias has moved since the sweep began, leave out the file and add the values \
+             with --set, or give the version's number in the file",
+        ),
+        false => failure,
+    };
+    control::adjust(&sender, name, adjustment, output).await.map_err(advised)?;
     if let Some(sweep) = paused(&client, name).await? {
         output.note(&pause_note(&sweep, "stays"));
     }

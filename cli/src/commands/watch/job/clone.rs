@@ -1,6 +1,7 @@
 //! `fleetune job clone`.
 
 use clap::Args;
+use fleetune_proto::Client;
 use fleetune_shared::Submission;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::view::JobView;
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs, note_inherited_tags};
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selector, Version, version_unless_job};
+use crate::model_card::card_of_version;
 use crate::output::{JobRecipe, Output, Show, Style, sanitize_line, to_json};
 use crate::recipe::{
     Changes, InputFile, KeptLength, ListedFile, SetArgs, note_changed_data, pin_references,
@@ -30,9 +32,12 @@ use crate::recipe::{
 ///
 /// If --set removes the validation set of a sweep's trial, the clone ends at the step of that
 /// trial's weights, as with `fleetune sweep best`.
+///
+/// A registered version stands for the job that made it. If you cannot read that job, or it was
+/// removed, --print gives the recipe of the version's card.
 #[derive(Debug, Args)]
 pub(crate) struct CloneJob {
-    /// A job: 7, last, or sweep:NAME for the best trial of a sweep
+    /// A job: 7, last, sweep:NAME for the best trial of a sweep, or model:NAME@VERSION
     #[arg(value_name = "JOB")]
     job: Selector,
     #[command(flatten)]
@@ -56,7 +61,16 @@ impl CloneJob {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (changes, output) = (self.set.changes()?, &context.output);
         let client = context.client()?;
-        let job = client.job(self.job.resolve_one(&client).await?).await?;
+        let name = self.job.reference.to_string();
+        let job = if let Some(version) = Box::pin(version_unless_job(&client, &name)).await? {
+            let found = client.readable_jobs(version.version.origin.job.as_slice()).await?.pop();
+            let Some(job) = found else {
+                return Box::pin(self.without_job(&client, &version, output)).await;
+            };
+            job
+        } else {
+            client.job(self.job.resolve_one(&client).await?).await?
+        };
         let mut earlier = recipe_of(&job)?;
         keep_length(&job, &mut earlier, &changes, output)?;
         note_changed_data(&job, &changes, output).await?;
@@ -82,6 +96,35 @@ impl CloneJob {
         let keys = RecipeKeys { vision: None, ..run.recipe.keys().clone() };
         let recipe = JobRecipe { job: job.id, recipe: json!(keys) };
         output.show(&Plan { recipe, added: &added, fleet })
+    }
+
+    /// Prints the recipe of a version whose job the user cannot read. No clone can be submitted.
+    async fn without_job(
+        &self,
+        client: &Client,
+        version: &Version,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let id = &version.id;
+        let card = card_of_version(client, version).await?;
+        let Some((job, card)) = version.version.origin.job.zip(card) else {
+            return Err(Failure::new(
+                "not_found",
+                format!("{id} was not made by a job of the fleet"),
+            )
+            .hint(format!("`fleetune adapters card {id}` shows what is known of its training")));
+        };
+        let gone =
+            format!("{id} keeps no rows, and job {job} was removed or is not shared with you");
+        if !self.print {
+            return Err(Failure::new("not_found", gone).hint(format!(
+                "`fleetune job clone {id} --print` gives its recipe, which you can submit with your files"
+            )));
+        }
+        let earlier = RecipeKeys::read(&json!(card.recipe()).to_string())?;
+        let recipe = json!(self.args.changed(&earlier, &self.set.changes()?, output)?);
+        output.note(&format!("{gone}; this is the recipe of its card, so check the paths in it"));
+        output.show(&JobRecipe { job, recipe })
     }
 }
 
