@@ -27,6 +27,7 @@ mod scored;
 mod selector;
 mod submission;
 mod sweep_name;
+mod tested;
 mod user;
 mod version;
 mod wait;
@@ -70,6 +71,7 @@ pub(crate) use submission::{
     FurtherStages, Started, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
 pub(crate) use sweep_name::{pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name};
+pub(crate) use tested::{answered_tests, test_differences, test_of_version};
 pub(crate) use user::{fleet_user, is_foreign};
 
 pub(crate) use fleetune_loopback::own_user;

@@ -52,8 +52,18 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
         before["warnings"][0],
         "model:m@1 on `rows.jsonl`: the token limit spoils 1 of 1 rows"
     );
-    lab.run("job remove 1-6 --yes", 0, "");
-    assert_eq!(lab.json("compare model:m@2 model:m@1 --sort name"), before);
+    lab.run("compare model:m --metric exact_match@rows.jsonl", 0, "is within the noise");
+
+    lab.write("other.jsonl", r#"{"instruction": "What colour is coal?", "output": "Black."}"#);
+    lab.run("eval model:m@2 --fleet --data other.jsonl --max-new-tokens 2 --wait", 0, "");
+    lab.run("answers model:m@2", 0, "model:m@2 (evaluation 7)");
+    lab.run("answers model:m@2 --against model:m@1", 0, "model:m@2 (evaluation 5)");
+    lab.run("answers 7 --against model:m@1", 1, "on the rows of the other model");
+
+    let before = lab.json("compare model:m --sort name");
+    lab.run("job remove 1-7 --yes", 0, "");
+    assert_eq!(lab.json("compare model:m@2 model:m@1 --sort name")["models"], before["models"]);
+    lab.run("compare model:m --metric exact_match@rows.jsonl", 0, "not tested for significance");
     lab.run("compare model:m --csv", 0, "reference,aliases,from,");
     lab.run("compare model:m --markdown", 0, "| model:m@2 | ");
     lab.run("compare model:m@3", 1, "has no version 3");

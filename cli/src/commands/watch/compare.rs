@@ -6,7 +6,7 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_scheduler::compare::order::group_order_note;
-use fleetune_scheduler::compare::scored::compare_scored;
+use fleetune_scheduler::compare::scored::{compare_scored, test_contest};
 use fleetune_scheduler::compare::study::Study;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs, to_csv};
 use fleetune_shared::registry::ModelRef;
@@ -19,6 +19,7 @@ use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
 use crate::fleet::{
     Compared, Selected, Selector, reference_unless_job, scored_jobs, scored_versions, sweep_name,
+    test_differences,
 };
 use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line};
 
@@ -55,8 +56,8 @@ use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitiz
 ///
 /// `model:NAME@2` or `model:NAME@ALIAS` is a registered version, and `model:NAME` all versions of that
 /// name. The table then has the test and validation scores of each version and job, without recipe
-/// keys, seeds and significance tests. It needs neither the jobs of the versions nor the right to read
-/// them. The largest common test ranks them, `--sort` takes a metric or `name`, and
+/// keys and seeds. It needs neither the jobs of the versions nor the right to read them. The best is tested
+/// against the next ones if you can read their evaluation jobs. The largest common test ranks them, `--sort` takes a metric or `name`, and
 /// `--output quiet` prints references such as `model:NAME@2` and `job:7`.
 #[derive(Debug, Args)]
 pub(crate) struct Compare {
@@ -180,7 +181,7 @@ impl Compare {
                 return Err(Failure::usage("expected a file, found a model")
                     .hint("name the models first, and then the file, as in `--csv FILE`"));
             }
-            Box::pin(self.with_versions(&client, &versions, &request)).await?.into()
+            Box::pin(self.with_versions(&client, &versions, &request, output)).await?.into()
         };
         // A script takes the first line for the best.
         let prints_order = output.mode == Mode::Quiet && export.is_none() && self.sort.is_none();
@@ -240,6 +241,7 @@ impl Compare {
         client: &Client,
         versions: &[ModelRef],
         request: &CompareRequest,
+        output: &Output,
     ) -> Result<Comparison, Failure> {
         let mut all = scored_versions(client, versions).await?;
         let (mut known, mut left_out) = (Vec::new(), Vec::new());
@@ -256,6 +258,13 @@ impl Compare {
         if !left_out.is_empty() {
             let why = "only training jobs that you may read are compared";
             comparison.warnings.insert(0, format!("left out {}: {why}", name_jobs(&left_out)));
+        }
+        if let Some(contest) = test_contest(&all, &comparison) {
+            let findings = Box::pin(test_differences(client, &contest)).await?;
+            for finding in &findings.significant {
+                output.note(&sanitize_line(finding));
+            }
+            comparison.warnings.extend(findings.warnings);
         }
         Ok(comparison)
     }

@@ -14,7 +14,7 @@ use super::report::{Comparison, MetricSource, Row};
 use super::run::WholeRun;
 
 /// Maximum number of jobs whose answers are read.
-const CONTENDERS_MAX: usize = 8;
+pub(super) const CONTENDERS_MAX: usize = 8;
 
 /// Jobs whose values in one column count their stored answers.
 #[derive(Clone, Debug)]
@@ -88,6 +88,12 @@ fn stored_score(score: &str, data: Option<&str>) -> Option<StoredScore> {
     } else {
         counting(score).map(StoredScore::Verdicts)
     }
+}
+
+/// Returns whether the values of a column follow from stored answers.
+pub(super) fn is_of_answers(column: &str) -> bool {
+    let (score, data) = parts(column);
+    stored_score(score, data).is_some()
 }
 
 /// Returns the column nearest to the ranking metric for which two jobs keep answers, with its kind

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::JobId;
 use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::{SweepGoal, eval_metric_name};
@@ -12,9 +13,10 @@ use serde_json::json;
 
 use super::columns::{column_of, score_in};
 use super::comparable::{Score, Unlike, unlike_scores};
+use super::contest::{CONTENDERS_MAX, is_of_answers};
 use super::metrics::{distinct_names, no_ranking_warning, usual_goal};
 use super::order::{self, UnknownColumn};
-use super::report::{Comparison, Measurement, Metric, MetricSource, Row};
+use super::report::{Comparison, Contestant, Measurement, Metric, MetricSource, Row};
 use super::table::Order;
 use super::verdict::{ADVICE, Test, count, largest_common_test, order_warning};
 
@@ -90,6 +92,41 @@ pub fn compare_scored(
     comparison.warnings.extend(of_order.into_iter().flatten());
     comparison.warnings.extend(mark_warnings(all, &names));
     Ok(comparison)
+}
+
+/// Versions and jobs whose values in one column follow from the answers of their evaluations.
+#[derive(Clone, Debug)]
+pub struct TestContest {
+    /// The ranking metric, or else the first such column.
+    pub column: String,
+    /// Name of that score in the answers.
+    pub score: String,
+    /// At least two rows with their evaluations, best first by the ranking metric.
+    pub contenders: Vec<(Contestant, JobId)>,
+}
+
+/// Returns the contest in the `comparison` of `all`, if it is ranked and two rows share such a score.
+#[must_use]
+pub fn test_contest(all: &[Scored], comparison: &Comparison) -> Option<TestContest> {
+    let ranking = comparison.metrics.first().filter(|_| comparison.is_ranked())?;
+    let (names, mut rows) = (data_names(all), comparison.jobs.clone());
+    order::rank(&mut rows, &[], ranking);
+    let contender = |row: &Row, column: &str| {
+        let scores = all.iter().find(|it| it.row.of == row.of)?.test_scores();
+        let of_column = scores.filter(|(test, score, _)| {
+            column_of(score, &names[&column_key(test, score)]) == column
+        });
+        let (newest, ..) = of_column.last()?;
+        Some((row.of.clone(), newest.evaluation))
+    };
+    let columns = comparison.metrics.iter().map(|metric| &metric.name);
+    let mut columns = columns.filter(|it| is_of_answers(it) && !comparison.unranked.contains(*it));
+    columns.find_map(|column| {
+        let found = rows.iter().filter_map(|row| contender(row, column));
+        let contenders = Vec::from_iter(found.take(CONTENDERS_MAX));
+        let (score, column) = (score_in(column).to_owned(), column.clone());
+        (contenders.len() > 1).then_some(TestContest { column, score, contenders })
+    })
 }
 
 /// Returns the warnings about the trainings of a model's versions, and the reasons why their test scores are
@@ -254,10 +291,8 @@ fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::JobId;
-
     use super::*;
-    use crate::compare::{Contestant, to_csv};
+    use crate::compare::to_csv;
 
     fn test(rows: &str, tokens: u32, value: f64) -> TestScores {
         let conditions =
@@ -331,6 +366,22 @@ mod tests {
         let (order, found) = compared(&all, None);
         assert_eq!(order, "job:7 model:m@1 model:m@2");
         assert!(found.warnings[0].contains("was not measured for model:m@2;"), "{found:?}");
+    }
+
+    #[test]
+    fn the_best_row_meets_the_others_with_their_newest_comparable_evaluations() {
+        let of_job = |id, tokens, value| {
+            let mut scores = test("a", tokens, value);
+            scores.evaluation = JobId(id);
+            scores
+        };
+        let contest = |all: &[Scored]| test_contest(all, &compared(all, None).1);
+        let first = version(1, 0.1, &[of_job(3, 8, 0.9), of_job(4, 8, 0.2)]);
+        let found = contest(&[first.clone(), job(7, 0.3, &[of_job(8, 8, 0.5)])]).unwrap();
+        let named = found.contenders.iter().map(|(of, id)| format!("{of} {id}"));
+        assert_eq!(Vec::from_iter(named), ["job:7 8", "model:m@1 4"]);
+        assert_eq!((&*found.column, &*found.score), ("exact_match@test.csv", "exact_match"));
+        assert!(contest(&[first, version(2, 0.1, &[of_job(8, 64, 0.5)])]).is_none());
     }
 
     #[test]

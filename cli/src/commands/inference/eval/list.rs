@@ -7,13 +7,19 @@ use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::{Score, UnknownScore};
 use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter, Verdict};
+use fleetune_shared::JobId;
 use fleetune_shared::main_score::MainScore;
+use fleetune_shared::registry::ModelRef;
+use fleetune_shared::view::JobView;
 
 use super::stored::{BASE, Source, Stored, leading_score, summary_led_by};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::{scratch_folder, warn_of_incomparable};
+use crate::fleet::{
+    Version, answered_tests, scratch_folder, test_of_version, version_unless_job,
+    warn_of_incomparable,
+};
 use crate::output::{ErrorAnalysis, Mode, sanitize_line};
 
 /// Number of classes in a table without `--all`.
@@ -26,10 +32,13 @@ const CLASSES: usize = 20;
 /// JSON and quiet output follow a reward only with --metric or --best.
 /// A table has the 20 worst classes, unless you give --all, and 4,000 characters of each text.
 /// Without colours, words that an answer lacks are marked as `[-…-]`, and its own as `{+…+}`.
+///
+/// A registered version stands for its newest evaluation that you can read. With --against, it is
+/// the newest one on rows that both models were evaluated on.
 #[derive(Debug, Args)]
 pub(crate) struct ListAnswers {
-    /// A training or an evaluation job, such as 7, last or 7@best; the folder of a result; or a
-    /// file that `eval` wrote
+    /// A training or an evaluation job, such as 7, last or 7@best; model:NAME@VERSION; the folder of a
+    /// result; or a file that `eval` wrote
     source: String,
     /// Score by which rows are listed and models are compared, such as `rougeL` [default: in a
     /// table the main score; else the first scorer, else `reward`, else the verdicts]
@@ -62,10 +71,29 @@ fn parse_verdict(word: &str) -> Result<Verdict, &'static str> {
     serde_json::from_value(word.into()).map_err(|_| "expected wrong, right or any")
 }
 
+/// Returns the registered version that a source names. A path or a job of that name comes first.
+async fn version_named(context: &Context, name: &str) -> Result<Option<Version>, Failure> {
+    if ModelRef::prefixed(name).is_none() || Path::new(name).symlink_metadata().is_ok() {
+        return Ok(None);
+    }
+    Box::pin(version_unless_job(&context.client()?, name)).await
+}
+
+/// Returns the answers of a version, on the rows of one of the `partners` if there are any.
+async fn source_of_version(
+    context: &Context,
+    (version, partners): (&Version, &[JobView]),
+    scratch: &Path,
+) -> Result<Source, Failure> {
+    let job = Box::pin(test_of_version(&context.client()?, &version.id, partners)).await?;
+    let source = Box::pin(Source::find(context, &job.to_string(), scratch)).await?;
+    Ok(Source { name: format!("{} (evaluation {job})", version.id), ..source })
+}
+
 impl ListAnswers {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (output, folders) = (&context.output, [scratch_folder()?, scratch_folder()?]);
-        let source = Box::pin(Source::find(context, &self.source, folders[0].path())).await?;
+        let source = Box::pin(self.own_source(context, folders[0].path())).await?;
         let Source { name, own, base, directions, main } =
             source.with_adapter(self.adapter.as_deref())?;
         let named = Box::pin(self.named_other(context, &name, &own, folders[1].path())).await?;
@@ -179,6 +207,20 @@ impl ListAnswers {
         found.map(Some).map_err(|error| Failure::usage(&format!("--metric: {error}")))
     }
 
+    async fn own_source(&self, context: &Context, scratch: &Path) -> Result<Source, Failure> {
+        let Some(version) = version_named(context, &self.source).await? else {
+            return Box::pin(Source::find(context, &self.source, scratch)).await;
+        };
+        let (client, against) = (context.client()?, self.against.as_deref().unwrap_or(BASE));
+        let mut partners = match (version_named(context, against).await?, against.parse::<u64>()) {
+            (Some(other), _) => answered_tests(&client, &other.id).await?,
+            (None, Ok(number)) => client.readable_jobs(&[JobId(number)]).await?,
+            (None, Err(_)) => Vec::new(),
+        };
+        partners.retain(|job| job.kind().makes_scores());
+        source_of_version(context, (&version, &partners), scratch).await
+    }
+
     /// Returns the name and the answers of `--against`, unless that is the base.
     async fn named_other(
         &self,
@@ -191,7 +233,11 @@ impl ListAnswers {
         if let Some(found) = own.of_adapter(name)? {
             return Ok(Some((name.clone(), found)));
         }
-        let other = Source::find(context, name, scratch).await?;
+        let partners = own.evaluation.as_deref().map_or(&[][..], std::slice::from_ref);
+        let other = match version_named(context, name).await? {
+            Some(version) => source_of_version(context, (&version, partners), scratch).await?,
+            None => Source::find(context, name, scratch).await?,
+        };
         // Two sources can use one name for different models.
         let is_ambiguous = other.name == BASE || other.name == own_name;
         Ok(Some((if is_ambiguous { name.clone() } else { other.name }, other.own)))
