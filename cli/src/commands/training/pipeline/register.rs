@@ -18,8 +18,7 @@ struct RegisterKeys {
     register: String,
     of: String,
     alias: Option<OneOrMany>,
-    #[serde(default)]
-    note: String,
+    note: Option<String>,
     better_on: Option<OneOrMany>,
     no_worse_on: Option<OneOrMany>,
     scorers: Option<Vec<Value>>,
@@ -91,7 +90,7 @@ impl RegisterFile {
             of,
             model: register.parse().map_err(|why| invalid(&why))?,
             aliases,
-            note: parse_note(&note).map_err(|why| invalid(&why))?,
+            note: parse_note(&note.unwrap_or_default()).map_err(|why| invalid(&why))?,
             gate,
             options,
             scorers,
@@ -104,5 +103,18 @@ impl RegisterFile {
         disclosure(&format!(
             "will be able to load the result of `{of}` and its base as model:{model}"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_note_without_a_value_is_empty() {
+        let keys = json!({"register": "m", "of": "sft", "note": null});
+        assert_eq!(RegisterFile::read("keep", keys).unwrap().note, "");
     }
 }
