@@ -82,6 +82,13 @@ pub(crate) struct Planned {
 
 /// Plans a request. Blocks while it renders and tokenises.
 pub(crate) fn plan(mut request: ApiRequest, target: &Target<'_>) -> Result<Planned, ApiError> {
+    // As in a recipe, a completion in a fixed format has no tools. A row may bring its own.
+    if let Input::Chat(chat) = &mut request.input
+        && request.schema.is_none()
+        && chat.columns.as_ref().is_none_or(|row| !row.contains_key("tools"))
+    {
+        chat.tools.default_to(target.codec.text.format().tool_schemas())?;
+    }
     let (codec, has_grammar) = (target.codec, request.has_grammar());
     let (prompts, start, chat) = match &mut request.input {
         Input::Completion(completion) => {

@@ -37,8 +37,9 @@ async function answerIn(column, model, question) {
     for await (const { delta, finish_reason } of choices(await reply(request, (why) => fill(status, prose(why))))) {
       text.append(delta.content ?? "");
       if (delta.reasoning_content) reasoning.append(delta.reasoning_content);
+      for (const { function: call } of delta.tool_calls ?? []) text.append(call.name ? `${text.textContent && "\n"}call of ${call.name}: ` : "", call.arguments ?? "");
       reasoning.hidden = !reasoning.textContent;
-      status.textContent = finish_reason === "length" ? "Cut at the limit of tokens." : finish_reason && !text.textContent ? "The answer is empty." : "";
+      status.textContent = finish_reason === "length" ? "Cut at the limit of tokens." : finish_reason === "tool_calls" ? "The model waits for a result, and this page runs no tools." : finish_reason && !text.textContent ? "The answer is empty." : "";
     }
   } catch (error) {
     fill(status, prose(error.message)).className = "bad";

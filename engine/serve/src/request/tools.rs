@@ -30,14 +30,18 @@ pub(crate) struct Tools {
     /// Whether a grammar also enforces the calls that the model chooses to make.
     pub(crate) is_strict: bool,
     pub(crate) several_calls: bool,
+    /// Whether the request has `tools`, if only an empty list.
+    is_named: bool,
+    /// Whether `tool_choice` is `none`.
+    forbids_calls: bool,
 }
 
 impl Tools {
     pub(super) fn read(fields: &mut Fields) -> Result<Self, ApiError> {
-        let given = fields.take::<Vec<Value>>("tools", "a list of tools")?.unwrap_or_default();
+        let given = fields.take::<Vec<Value>>("tools", "a list of tools")?;
         let several_calls = fields.flag("parallel_tool_calls")?.unwrap_or(true);
-        let mut tools = Self { several_calls, ..Self::default() };
-        for (index, mut tool) in given.into_iter().enumerate() {
+        let mut tools = Self { several_calls, is_named: given.is_some(), ..Self::default() };
+        for (index, mut tool) in given.into_iter().flatten().enumerate() {
             let path = format!("tools[{index}]");
             if tool["type"] == "namespace" && tool["namespace"].is_object() {
                 tools.add_namespace(tool["namespace"].take(), &path)?;
@@ -50,6 +54,20 @@ impl Tools {
             tools.choose(&choice)?;
         }
         Ok(tools)
+    }
+
+    /// Gives a request without `tools` the `schemas` that the model was trained with.
+    pub(crate) fn default_to(&mut self, schemas: &[Value]) -> Result<(), ApiError> {
+        if self.is_named {
+            return Ok(());
+        }
+        for (index, schema) in schemas.iter().enumerate() {
+            self.add(schema.clone(), &format!("saved tools[{index}]"))?;
+        }
+        if self.forbids_calls {
+            self.functions.clear();
+        }
+        Ok(())
     }
 
     /// Adds the tools of a namespace. Chat templates know none, so the first tool has its description.
@@ -146,7 +164,10 @@ impl Tools {
         };
         match mode {
             Some("auto") => {}
-            Some("none") => self.functions.clear(),
+            Some("none") => {
+                self.functions.clear();
+                self.forbids_calls = true;
+            }
             Some("required") if self.functions.is_empty() => {
                 let why = "`tool_choice` is `required`, but `tools` is empty";
                 return Err(ApiError::invalid(CHOICE, why));

@@ -1,10 +1,11 @@
 //! Tools, schemas and stop strings, with models that say a given text.
 
+use fleetune_serve::ServerOptions;
 use fleetune_test_support::FamilyTemplate;
 use serde_json::{Value, json};
 
 use crate::families::scripted;
-use crate::lab::{CHAT, Lab, TEXT, chat, joined, text, with};
+use crate::lab::{CHAT, Lab, TEXT, chat, copy_folder, fixture, joined, options, text, with};
 
 pub(crate) const CALL: [&str; 3] = [
     "Sure.<tool_call>\n{\"name\": \"f\", \"arguments\": {\"input\": \"",
@@ -26,6 +27,24 @@ fn tool(name: &str, input: &Value, strict: bool) -> Value {
 
 fn asking(more: Value) -> Value {
     chat(with(json!({"parallel_tool_calls": false, "max_tokens": 150}), more))
+}
+
+#[tokio::test]
+async fn a_request_without_tools_gets_those_of_the_training() {
+    let [own, other] = ["f", "g"].map(|name| [tool(name, &json!({"type": "string"}), false)]);
+    let model = tempfile::tempdir().unwrap();
+    copy_folder(&fixture("models/tiny-llama"), model.path());
+    marked("<tool_call>").write_tokenizer(model.path());
+    let saved = json!({"tools": own}).to_string();
+    std::fs::write(model.path().join("prompt_format.json"), saved).unwrap();
+    let lab = Lab::with(ServerOptions { model: model.path().into(), ..options() });
+    let prompt = async |more| lab.post("/tokenize", chat(more)).await.json()["tokens"].take();
+
+    let trained = prompt(json!({"tools": own})).await;
+    assert_eq!(prompt(json!({})).await, trained);
+    assert_eq!(prompt(json!({"tool_choice": "none"})).await, trained);
+    assert_ne!(prompt(json!({"tools": []})).await, trained);
+    assert_ne!(prompt(json!({"tools": other})).await, trained);
 }
 
 #[tokio::test]
