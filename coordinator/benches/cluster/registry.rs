@@ -84,6 +84,7 @@ async fn register(client: &Client, name: &str, source: &str) -> Result<()> {
         source: VersionSource::Stored(source.into()),
         aliases: vec!["prod".parse()?],
         note: String::new(),
+        disclose_tools: false,
         user: String::new(),
         dry_run: false,
     };

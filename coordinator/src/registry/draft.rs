@@ -13,6 +13,8 @@ use fleetune_scheduler::registry::disclosure::private_base;
 use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_shared::abridge::{abridged, quoted};
+use fleetune_shared::inputs::{TrainingTools, VersionTools};
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::Prompting;
@@ -63,6 +65,20 @@ impl Draft {
             }
             VersionSource::Uploaded(model) => Self::of_upload(*model),
         }
+    }
+
+    /// Lets every user read the code of the tools. Only its owner, or an admin, may do so.
+    pub(super) fn disclose_tools(&mut self, caller: &Caller) -> Result<(), Error> {
+        let Some(tools) = &mut self.version.tools else {
+            let why =
+                "the fleet stores no code of tools for these weights, so none can be disclosed";
+            return Err(Error::Invalid(why.into()));
+        };
+        if !tools.is_disclosed {
+            caller.require_own(&tools.user, "the code of the tools", "disclose it")?;
+        }
+        tools.is_disclosed = true;
+        Ok(())
     }
 
     async fn of_stored(
@@ -129,6 +145,7 @@ impl Draft {
             coordinator.state(|state| private_prompts(Registry::of(state), &job, &weights));
         let mut draft = Self::new(weights, origin, base_names(&card), Some(card))?;
         draft.version.prompts = prompts;
+        draft.version.tools = Box::pin(private_tools(coordinator, caller, job)).await?;
         draft.new_blobs.append(&mut new_blobs);
         Ok(draft)
     }
@@ -184,6 +201,7 @@ impl Draft {
             base_name: abridged(&base_name, NAME_CHARS_MAX),
             weights,
             prompts: Vec::new(),
+            tools: None,
             card: text.map(|text| new_file(CARD_FILE, text.into_bytes(), &mut new_blobs)),
             validation,
             main,
@@ -209,6 +227,31 @@ fn private_prompts(
     let parent = versions.find(|it| !it.prompts.is_empty() && it.weights.has_key(&start));
     let earlier = parent.into_iter().flat_map(|it| it.prompts.iter().cloned());
     own.into_iter().chain(earlier).take(PROMPT_FILES_MAX).collect()
+}
+
+/// Returns the tools of a job, or of the training that it has merged, if the fleet has their files and the
+/// caller owns them.
+async fn private_tools(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    job: JobView,
+) -> Result<Option<VersionTools>, Error> {
+    let training = if job.kind() == JobKind::Merge {
+        let parents = job.lineage.as_ref().map(|it| it.parents.clone()).unwrap_or_default();
+        views::read_again(coordinator, caller, move |views| {
+            let parents = parents.iter().filter_map(|id| views.job(*id));
+            parents.filter(|it| !it.recipe_json.is_empty()).max_by_key(|it| it.id)
+        })
+        .await?
+    } else {
+        Some(job).filter(|it| !it.recipe_json.is_empty())
+    };
+    let is_usable = |it: &JobView| it.files_removed_ms.is_none() && caller.owns(&it.user);
+    let Some(training) = training.filter(is_usable) else { return Ok(None) };
+    let unread = |why| Error::Invalid(format!("the recipe of job {}: {why}", training.id));
+    let recipe = Recipe::read(&training.recipe_json).map_err(unread)?;
+    let code = TrainingTools::of(&recipe, &training.inputs);
+    Ok(code.map(|code| VersionTools { user: training.user.clone(), is_disclosed: false, code }))
 }
 
 /// Returns the prompt format of a job's recipe as JSON, if its weights are from version 0.3 or earlier,

@@ -25,7 +25,7 @@ pub(crate) async fn register(
     caller: &Caller,
     request: RegisterRequest,
 ) -> Result<RegisterReply, Error> {
-    let RegisterRequest { name, source, aliases, note, user, dry_run } = request;
+    let RegisterRequest { name, source, aliases, note, disclose_tools, user, dry_run } = request;
     caller.set_subject(&name);
     Annotation::new([], note.clone()).check().map_err(|why| Error::Invalid(why.to_string()))?;
     let (editor, request) = (editor(caller, user)?, caller.request_id());
@@ -34,7 +34,10 @@ pub(crate) async fn register(
     if let Some(earlier) = registered() {
         return Ok(earlier);
     }
-    let draft = drafted(coordinator, caller, (&name, &editor), source, note).await?;
+    let mut draft = drafted(coordinator, caller, (&name, &editor), source, note).await?;
+    if disclose_tools {
+        draft.disclose_tools(caller)?;
+    }
     let (request_id, version) = (request.clone(), Box::new(draft.version.clone()));
     let change = RegistryChange::Register {
         request: request_id,

@@ -19,6 +19,7 @@ pub mod stored;
 mod template;
 #[cfg(test)]
 mod tests;
+mod tools;
 
 pub use derive::{Derived, derive};
 pub use encoder::{encoder_folder, encoder_memory, memory_of_encoder_files};
@@ -27,3 +28,4 @@ pub use kind::InputKind;
 pub use measured_base::MeasuredBases;
 pub use slot::{name_of_python_part, python_parts};
 pub use template::{stored_form, written_recipe};
+pub use tools::{TrainingTools, VersionTools};

@@ -24,6 +24,9 @@ pub struct RegisterRequest {
     /// Note of the version.
     #[serde(default)]
     pub note: String,
+    /// Whether every user may read and run the code of the version's tools.
+    #[serde(default)]
+    pub disclose_tools: bool,
     /// Author; empty for the caller.
     #[serde(default)]
     pub user: String,

@@ -1,4 +1,4 @@
-//! A version as the log stores it. Every user of the fleet may read all of it but its `prompts`.
+//! A version as the log stores it. Every user of the fleet may read all of it but its `prompts` and `tools`.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::files::ModelFileSet;
 use super::reference::VersionId;
 use super::scores::TestScores;
+use crate::inputs::VersionTools;
 use crate::main_score::MainScore;
 use crate::model_names::Alias;
 use crate::promotion::GateTest;
@@ -32,6 +33,9 @@ pub struct ModelVersion {
     /// Hashes of the prompts of its training, and then of the versions that it continues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prompts: Vec<PrivatePrompts>,
+    /// Tools of its training; `None` if it had none, or if their code was not stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tools: Option<VersionTools>,
     /// JSON of the model card; `None` if the weights had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub card: Option<ArtifactFile>,
@@ -83,8 +87,10 @@ impl ModelVersion {
 
     /// Iterates over those that a reader may download who `owns` what belongs to some users.
     pub fn files_for(&self, owns: impl Fn(&str) -> bool) -> impl Iterator<Item = &ArtifactFile> {
+        let tools = self.tools.as_ref().filter(|it| it.is_readable(&owns));
+        let tools = tools.into_iter().flat_map(|it| &it.code.files).map(|it| &it.file);
         let prompts = self.prompts.iter().filter(move |it| owns(&it.user)).map(|it| &it.file);
-        self.weights.files().chain(&self.card).chain(prompts)
+        self.weights.files().chain(&self.card).chain(prompts).chain(tools)
     }
 
     /// Returns an error unless the version `id` is an adapter. Only an adapter keeps its base.

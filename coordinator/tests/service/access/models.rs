@@ -5,7 +5,9 @@ use fleetune_proto::client::registry::Models;
 use fleetune_proto::v1::{self, report::Change};
 use fleetune_shared::registry::{ModelFileSet, RegisterRequest, UploadedModel, VersionSource};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
-use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, Role, TrainSummary};
+use fleetune_shared::{
+    Artifact, ArtifactFile, ArtifactKind, Input, InputRole, Recipe, Role, TrainSummary, Work,
+};
 use prost::Message as _;
 use serde_json::{Value, json};
 
@@ -24,6 +26,7 @@ fn request(name: &str, source: VersionSource) -> RegisterRequest {
         source,
         aliases,
         note: NOTE.into(),
+        disclose_tools: false,
         user: String::new(),
         dry_run: false,
     }
@@ -49,8 +52,16 @@ pub(super) async fn register_upload(rig: &Rig, client: &Client, name: &str) {
 async fn train(rig: &Rig, owner: &Client) -> Vec<ArtifactFile> {
     let folder = rig.folder.path();
     let desk = Sender::agent(rig, "desk", KEY).await.client;
-    let mut agent = FakeAgent::join_by(&desk, "desk", (KEY, 0), offer(GIB), &[]).await.unwrap();
+    let mut lent = offer(GIB);
+    lent.allowed_rewards.python = true;
+    let mut agent = FakeAgent::join_by(&desk, "desk", (KEY, 0), lent, &[]).await.unwrap();
     let mut job = spec(owner, folder, "job").await;
+    let mut keys = job.recipe().unwrap().keys().clone();
+    keys.tools = Some(vec![json!("db.py:query")]);
+    job.work = Work::Train { recipe: Box::new(Recipe::try_from(keys).unwrap()) };
+    let name = Input::name_of_reward_file("db.py").try_into().unwrap();
+    let code = ArtifactFile { name, ..upload(owner, folder, "db.py", "private db.py").await };
+    job.inputs.push(Input { role: InputRole::Reward, file: code });
     job.inputs[1].file = upload(owner, folder, "model.safetensors", "base").await;
     let mut private = vec![job.inputs[0].file.clone()];
     submit(owner, "job", job).await.unwrap();
@@ -123,6 +134,34 @@ async fn another_user_loads_a_version_and_reaches_no_private_file() {
         assert_eq!((&model["readable_jobs"], &model["can_change"]), (&jobs, &json!(can_change)));
         assert_eq!(model["versions"][0]["note"], NOTE);
     }
+}
+
+#[tokio::test]
+async fn the_code_of_tools_stays_with_its_owner_until_that_user_discloses_it() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await;
+    train(&rig, &ann.client).await;
+    let register = async |user: &Sender, name: &str, source: &str, disclose_tools| {
+        let plain = request(name, VersionSource::Stored(source.into()));
+        Models(&user.client).register(&RegisterRequest { disclose_tools, ..plain }).await
+    };
+    let tools = async |user: &Sender, name: &str| {
+        Models(&user.client).version(&name.parse().unwrap()).await.unwrap().version.tools
+    };
+    register(&ann, "qtype", "job:1", false).await.unwrap();
+    let file = tools(&ann, "qtype").await.unwrap().code.files.remove(0).file;
+    let path = rig.folder.path().join("fetched.py");
+    let download = async || bob.client.download(file.blob, file.bytes, &path, |_, _| {}).await;
+
+    register(&bob, "copy", "model:qtype@1", true).await.unwrap_err();
+    register(&bob, "copy", "model:qtype@1", false).await.unwrap();
+    assert_eq!([tools(&bob, "qtype").await, tools(&bob, "copy").await], [None, None]);
+    assert!(download().await.is_err());
+
+    register(&ann, "open", "model:qtype@1", true).await.unwrap();
+    assert!(tools(&bob, "open").await.is_some());
+    assert!(download().await.is_ok());
 }
 
 #[tokio::test]

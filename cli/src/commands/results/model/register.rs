@@ -25,7 +25,7 @@ use crate::recipe::result_named;
 ///
 /// Every user of the fleet can load the version and its base, and read its prompt format, its card
 /// with the recipe, its scores, and any paths in its configuration files. Scores of your later `eval --fleet` of these weights are added.
-/// Rows, sample answers, logs and secrets stay private. Only the owner of a job, or an admin, can
+/// Rows, sample answers, logs, secrets and the code of tools stay private. Only the owner of a job, or an admin, can
 /// register its weights.
 #[derive(Debug, Args)]
 pub(crate) struct Register {
@@ -42,6 +42,12 @@ pub(crate) struct Register {
     /// Base of an adapter in a folder or on the hub [default: the one that it was trained on]
     #[arg(long, value_name = "MODEL")]
     base: Option<PathBuf>,
+    /// Let every user read and run the code of the training's tools
+    ///
+    /// That is each Python file with a tool, its path, its modules and its data files. By default the
+    /// version keeps them only for the owner of the job and for admins.
+    #[arg(long)]
+    disclose_tools: bool,
     /// Check the request and show the version; register and upload nothing
     #[arg(long)]
     dry_run: bool,
@@ -103,7 +109,9 @@ impl Register {
     ) -> Result<RegisterReply, Failure> {
         let (name, aliases) = (self.name.clone(), self.aliases.clone());
         let (note, user) = (self.note.clone().unwrap_or_default(), named_user(client));
-        let request = RegisterRequest { name, source, aliases, note, user, dry_run };
+        let disclose_tools = self.disclose_tools;
+        let request =
+            RegisterRequest { name, source, aliases, note, disclose_tools, user, dry_run };
         Ok(Box::pin(Models(client).register(&request)).await?)
     }
 
@@ -123,6 +131,9 @@ impl Register {
         let weights =
             if version.kind == ArtifactKind::Adapter { "adapter and its base" } else { "model" };
         output.note(&disclosure(&format!("{can} load this {weights}")));
+        if self.disclose_tools {
+            output.note(&format!("every user {can} also read and run the code of its tools"));
+        }
         Ok(())
     }
 }
