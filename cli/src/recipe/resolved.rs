@@ -26,11 +26,14 @@ use super::base_files::is_weights;
 use super::commits::Commits;
 use super::disk::Filler;
 use super::folders::cache_folder;
+use super::inherited_tools::InheritedTools;
 use super::known_hashes::KnownHashes;
 use super::lint_base::lint_base_at;
+use super::own_tools::OwnTools;
 use super::quantized_training::{QuantizedTraining, leaves_storage_open};
 use super::reward_models::Policy;
 use super::template::decoded_template;
+use super::tools::CodeSource;
 use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, WholeText, encoders, python_project};
 use crate::Failure;
 use crate::output::{Output, trained_part};
@@ -66,6 +69,7 @@ pub(crate) struct ResolvedRecipe {
     local_slots: Vec<InputSlot>,
     /// Inputs of an earlier job.
     pub(super) kept: Vec<Input>,
+    tools: InheritedTools,
     pub(super) commits: Commits,
 }
 
@@ -73,6 +77,7 @@ impl ResolvedRecipe {
     /// Reads the model's configuration and finds the data files. Reads large files only to
     /// check reward models.
     pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
+        disk.tools.require_other_files(&recipe)?;
         let (model, spec) = disk.model(&recipe)?;
         let unused_quantization = unused_quantization_note(&recipe, &spec);
         let recipe = recipe.fit_model(&spec)?;
@@ -121,6 +126,7 @@ impl ResolvedRecipe {
             encoders: encoders.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
             folder: disk.folder.clone(),
             kept: disk.earlier.iter().flat_map(|(derived, _)| derived.kept.clone()).collect(),
+            tools: disk.tools.clone(),
             recipe,
             model,
             spec,
@@ -200,6 +206,16 @@ impl ResolvedRecipe {
     /// Returns whether an earlier job fills a slot. There is then no order for this machine.
     pub(crate) fn keeps_inputs(&self) -> bool {
         !self.kept.is_empty()
+    }
+
+    /// Returns whether only the coordinator has the code of its tools, which then never runs on this machine.
+    pub(crate) fn has_stored_tools(&self) -> bool {
+        !self.tools.files.is_empty()
+    }
+
+    /// Returns the tools that its result will have.
+    pub(crate) fn tools_of_result(&self) -> Option<OwnTools> {
+        self.tools.of_result(&self.recipe, CodeSource::Folder(self.folder.clone()))
     }
 
     /// Gives a recipe without a data type the default of `device`.
@@ -316,8 +332,8 @@ impl ResolvedRecipe {
 
     /// Returns the files of [`Self::inputs`], or without `for_job` the rows as they are on this machine.
     pub(super) fn files(&self, for_job: Option<&FileOptions>) -> Result<Vec<InputFile>, Failure> {
-        let mut files =
-            Vec::from_iter(self.kept.iter().map(|it| InputFile::stored(it.role, &it.file)));
+        let stored = self.kept.iter().chain(&self.tools.files);
+        let mut files = Vec::from_iter(stored.map(|it| InputFile::stored(it.role, &it.file)));
         for slot in &self.local_slots {
             files.extend(self.local_files(slot, for_job)?);
         }

@@ -6,7 +6,6 @@ use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
 use fleetune_scheduler::state::jobs::defaults::storage_after_merge;
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{FourBit, FourBitType, Quantization, RecipeKeys};
 use fleetune_shared::registry::is_tensor_file;
 use fleetune_shared::view::JobView;
@@ -60,6 +59,17 @@ fn merge_target(recipe: RecipeKeys) -> Option<MergeOnto> {
     }
 }
 
+/// Returns the training whose adapter a `merge` has read, if the user may read it.
+pub(super) async fn merged_training(
+    client: &Client,
+    merge: &JobView,
+) -> Result<Option<JobView>, Failure> {
+    // A merge may also read the model of another job, which is older than the adapter.
+    let parents = merge.lineage.as_ref().map_or(&[][..], |it| &it.parents);
+    let parents = client.readable_jobs(parents).await?;
+    Ok(parents.into_iter().filter(|it| !it.recipe_json.is_empty()).max_by_key(|it| it.id))
+}
+
 /// How a training held its base.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrainedBase {
@@ -68,8 +78,6 @@ pub(crate) struct TrainedBase {
     /// Whether it had `layer_offloading`.
     pub(crate) may_stream: bool,
     pub(crate) text: TextReading,
-    /// Present if it had `tools` or an `environment_factory`.
-    pub(crate) tools: Option<ToolKeys>,
 }
 
 impl TrainedBase {
@@ -97,11 +105,7 @@ impl TrainedBase {
         if job.kind() != JobKind::Merge {
             return Ok(Self::of(RecipeKeys::read(&job.recipe_json)?));
         }
-        // A merge may also read the model of another job, which is older than the adapter.
-        let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-        let parents = client.readable_jobs(parents).await?;
-        let trainings = parents.into_iter().filter(|it| !it.recipe_json.is_empty());
-        let Some(training) = trainings.max_by_key(|it| it.id) else {
+        let Some(training) = merged_training(client, job).await? else {
             return Box::pin(Self::of_merged_version(client, job)).await;
         };
         let recipe = Recipe::read(&training.recipe_json)?;
@@ -150,13 +154,7 @@ impl TrainedBase {
 
     fn of(recipe: RecipeKeys) -> Self {
         let (may_stream, text) = (recipe.layer_offloading == Some(true), TextReading::of(&recipe));
-        let tools = Some(ToolKeys::of(&recipe)).filter(|it| matches!(it.settings(), Ok(Some(_))));
-        Self {
-            storage: QuantizedTraining::of(recipe).map(|it| it.storage),
-            may_stream,
-            text,
-            tools,
-        }
+        Self { storage: QuantizedTraining::of(recipe).map(|it| it.storage), may_stream, text }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::sweeps::commands::Lab;
 
 const PYTHON: [&str; 4] = ["--vram", "2GiB", "--allow-reward-python", "python3"];
 const ROWS: &str = "--data questions.jsonl";
-const WITHOUT: &str = "trained with tools, and is evaluated without any";
+const UNNAMED: &str = "was trained with tools, but this machine runs only the tools that you name";
 
 /// Tool that needs a module and a data file, and a reward that reads the environment.
 const SHOP: &str = r#"from lookup import VALUES
@@ -79,11 +79,26 @@ fn a_local_evaluation_has_the_tools_of_its_flags_or_its_recipe() {
     assert_eq!(found[0]["Shelf"], 1.0, "{found}");
 
     lab.run("train rl/r.yaml --out out --device cpu", 0, "");
-    lab.run(
-        &format!("eval out {ROWS} --no-base"),
-        0,
-        &format!("{WITHOUT}; name them with --tools"),
-    );
+    recipe(&lab, "later", &json!({"tools": null, "init_adapter": "../out"}));
+    for command in [
+        "generate out fig",
+        &format!("eval out {ROWS}"),
+        &format!("generate out {ROWS} --out rows.jsonl"),
+        "chat out",
+        "train rl/later.yaml --out later --device cpu",
+    ] {
+        lab.run(command, 1, UNNAMED);
+    }
+    // The saved schemas suffice, as in a download from the hub.
+    fs::create_dir(lab.0.folder().join("bare")).unwrap();
+    for name in ["adapter_config.json", "adapter_model.safetensors", "prompt_format.json"] {
+        let [from, to] = ["out", "bare"].map(|it| lab.0.folder().join(it).join(name));
+        fs::copy(from, to).unwrap();
+    }
+    lab.run("generate bare --base model fig", 1, UNNAMED);
+    lab.run("generate bare --base model fig --no-tools --max-new-tokens 2", 0, "");
+    lab.run("train rl/later.yaml --out later --device cpu --set tools=[]", 0, "");
+    lab.run("generate later fig --max-new-tokens 2", 0, "");
     lab.run("train rl/r.yaml --out out --device cpu --resume latest", 0, "");
     // `--set` makes the path absolute, and a card has no folder of a machine.
     lab.run("train rl/r.yaml --out set --device cpu --set tools=[rl/lookup.py:lookup]", 0, "");
@@ -114,7 +129,7 @@ fn an_evaluation_job_has_the_stored_tools_of_its_training() {
         lab.run("job clone 1 --wait", 0, "");
     }
     assert_eq!(scores(&lab, "3 --fleet --wait"), json!([1.0, 1.0]));
-    lab.run(&format!("eval 4 --fleet {ROWS} --no-tools --dry-run"), 0, WITHOUT);
+    lab.run(&format!("eval 4 --fleet {ROWS} --dry-run"), 0, "with the tools of job 4");
     assert_eq!(scores(&lab, "4 --fleet --wait --no-tools"), json!([0.0, null]));
     assert_eq!([5, 6].map(|job| lab.0.show(job)["max_new_tokens"].clone()), [72, 72]);
     lab.run("compare 3 4", 0, "the evaluations differ in `tools`");
@@ -126,6 +141,33 @@ fn an_evaluation_job_has_the_stored_tools_of_its_training() {
         "1 of 2 jobs have an equal evaluation",
     );
     lab.run(&format!("eval 1 --fleet {ROWS} --score shop.py:calls"), 2, "both have a file shop.py");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn later_jobs_have_the_tools_of_a_version_after_its_job_is_gone() {
+    let mut lab = lab();
+    lab.0.start_agent_with("open", &PYTHON, &[]);
+    lab.run("submit rl/r.yaml --wait", 0, "");
+    lab.run("model register 1 shop", 0, "");
+    lab.run("job remove 1", 0, "");
+    fs::remove_file(lab.0.folder().join("rl/shop.py")).unwrap();
+
+    assert_eq!(scores(&lab, "model:shop@1 --fleet --wait"), json!([1.0, 1.0]));
+    lab.run(&format!("generate model:shop@1 {ROWS} --fleet --out rows.jsonl"), 0, "1.0 calls");
+    recipe(&lab, "later", &json!({"tools": null, "init_adapter": "model:shop@1"}));
+    let stages = json!({
+        "later": {"recipe": "rl/later.yaml"},
+        "test": {"eval": "questions.jsonl", "of": "later", "no_base": true},
+    });
+    lab.write("p.yaml", &json!({"stages": stages}).to_string());
+    lab.run("pipeline p.yaml --wait", 0, "with the tools of model:shop@1");
+    assert_eq!(lab.json("job show last")["summary"]["results"]["tools/call_frequency"], 1.0);
+
+    lab.run("chat --fleet model:shop@1", 1, UNNAMED);
+    lab.run("adapters pull model:shop@1 --out pulled", 0, "");
+    lab.run(&format!("eval pulled --fleet {ROWS}"), 1, "their code is not stored");
+    lab.run("model register pulled copy --disclose-tools", 1, "none can be disclosed");
 }
 
 #[test]
@@ -145,7 +187,7 @@ fn a_stage_tests_with_the_tools_of_its_training_unless_it_names_others() {
         jobs.map(|job| lab.0.show(job)["summary"]["results"]["exact_match"].clone())
     };
     lab.run("pipeline p.yaml --dry-run", 0, "the model can call `lookup`");
-    lab.run("pipeline p.yaml --wait", 0, &format!("stage `without`: the model was {WITHOUT}"));
+    lab.run("pipeline p.yaml --wait", 0, "");
     assert_eq!(matches([2, 3, 4]), [1.0, 0.0, 1.0]);
     let notes = String::from_utf8(lab.0.cli(&["pipeline", "show", "p"]).stderr).unwrap();
     assert!(

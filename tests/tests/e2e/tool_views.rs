@@ -141,19 +141,11 @@ fn an_environment_alone_gives_samples_and_its_removal_is_explained() {
 
     lab.run("answers 1", 1, "`fleetune job show 1 --verbose` and the web UI show samples");
     let init = "init job:1 questions.jsonl --set task=grpo --out -";
-    lab.run(
-        init,
-        0,
-        "the recipe has none; to keep them, add --environment-factory 'lookup.py:Shelf'",
-    );
+    lab.run(init, 0, "add --environment-factory lookup.py:Shelf");
 
     lab.run("merge 1 --fleet --wait", 0, "");
     lab.run("adapters remove 1 --yes", 0, "");
     let eval = format!("eval 2 --fleet {ROWS} --dry-run");
-    let refused = lab.0.cli(&Vec::from_iter(eval.split(' ')));
-    let notes = String::from_utf8_lossy(&refused.stderr);
-    assert!(notes.contains("the tools are those of job 1, whose files were removed"), "{notes}");
-    let blamed = "the Python files of job 1, which trained the model, were removed";
-    lab.run(&format!("eval 2 --fleet {ROWS}"), 1, blamed);
+    lab.run(&eval, 1, "job 1 was trained with tools, but their code is not stored");
     lab.run(&format!("{eval} --environment-factory lookup.py:Shelf"), 0, "can call `lookup`");
 }

@@ -29,7 +29,7 @@ use crate::commands::options::tools::ToolArgs;
 use crate::context::Context;
 use crate::large_model::FleetForm;
 use crate::output::{Mode, Output};
-use crate::recipe::{BaseModel, adapter_path, start_tools};
+use crate::recipe::{BaseModel, adapter_path, require_named_tools, start_tools};
 
 /// Complete a prompt, or all rows of a dataset (batch inference).
 ///
@@ -118,6 +118,10 @@ impl Generate {
         let context = &context.offering(fleet_form);
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
         let adapter = base.adapter.as_ref().map(|name| adapter_path(context, name)).transpose()?;
+        if let Some(name) = base.adapter.as_deref().or(self.model.as_deref()) {
+            let path = adapter.as_deref().unwrap_or(&base.path);
+            require_named_tools(context, self.tools.keys().names_tools(), name, Some(path))?;
+        }
         let run = LocalRun {
             model: &base.path,
             results: Vec::from_iter(base.adapter.or_else(|| self.model.clone())),

@@ -27,13 +27,26 @@ pub(crate) struct ToolArgs {
     /// Most turns of a completion whose calls get results [default: as many as its tokens allow]
     #[arg(long, value_name = "COUNT", alias = "max_tool_calling_iterations")]
     pub(crate) max_tool_calling_iterations: Option<u64>,
+    /// Give the model no tools, although the recipe or its training has some
+    ///
+    /// A job otherwise gets the stored tools of the model's training. This machine runs only the tools
+    /// that you name.
+    #[arg(long, conflicts_with_all = ToolKeys::NAMES)]
+    pub(crate) no_tools: bool,
 }
 
 impl ToolArgs {
     /// Returns the flags as the keys of a recipe. Their files are relative to the current folder.
     pub(crate) fn keys(&self) -> ToolKeys {
-        let Self { tools, environment_factory, max_tool_calling_iterations } = self.clone();
+        let Self { tools, environment_factory, max_tool_calling_iterations, no_tools } =
+            self.clone();
+        let tools = if no_tools { Some(Vec::new()) } else { tools };
         ToolKeys { tools, environment_factory, max_tool_calling_iterations }
+    }
+
+    /// Returns whether `no_tools` stands beside another key, as a stage can write them.
+    pub(crate) fn is_contradictory(&self) -> bool {
+        self.no_tools && Self { no_tools: false, ..self.clone() }.keys() != ToolKeys::default()
     }
 
     /// Returns the validated tools; `None` if the flags name none.

@@ -153,7 +153,8 @@ impl Submitter {
             self.unchecked = self.unchecked.max(Unchecked::Weights);
             self.checker.add_outline(&run.model.path, run.recipe.model.clone());
         }
-        let toolbox = self.start_tools(&run.recipe, &run.folder)?;
+        let toolbox =
+            if run.has_stored_tools() { None } else { self.start_tools(&run.recipe, &run.folder)? };
         let has_started = toolbox.is_some();
         set_preflight_toolbox(&mut self.checker.preflight, toolbox);
         let checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?)?;

@@ -117,6 +117,8 @@ impl FleetModel {
             "temperature": settings.temperature,
             "seed": settings.seed,
             "stream": true,
+            // A server would otherwise offer the model's own tools, which nothing here runs.
+            "tools": [],
         });
         if !self.variables.is_empty() {
             request["chat_template_kwargs"] = json!(self.variables);

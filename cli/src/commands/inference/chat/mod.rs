@@ -23,7 +23,7 @@ use crate::commands::options::tools::ToolArgs;
 use crate::context::Context;
 use crate::large_model::FleetForm;
 use crate::output::{Colour, Output};
-use crate::recipe::{BaseModel, start_tools};
+use crate::recipe::{BaseModel, require_named_tools, start_tools};
 use sessions::{Sessions, Source};
 use speaker::{BASE, in_fleet};
 
@@ -127,6 +127,11 @@ impl Chat {
         {
             *adapters = vec![model.display().to_string()];
         }
+        if let Some(name) = self.model.as_deref()
+            && !adapters.iter().any(|name| is_adapter(name))
+        {
+            require_named_tools(context, self.tools.keys().names_tools(), name, Some(&base.path))?;
+        }
         let named = adapters.iter().filter(|name| is_adapter(name));
         let results = results_among(named, self.model.as_deref());
         let (device, flag) = (self.device.resolve(&context.output), self.quantization);
@@ -168,6 +173,7 @@ impl Chat {
         let mut format = self.format.prompting();
         // A system message is a turn, which /system replaces. An empty one removes the model's own.
         let mut system = format.system_prompt.take_if(|text| self.fleet || !text.is_empty());
+        let tools = (tools, self.tools.keys().names_tools());
         let mut sessions = Sessions::load(context, source, format, tools, &adapters)?;
         sessions.begin(system.as_deref());
         let mut settings = Settings {

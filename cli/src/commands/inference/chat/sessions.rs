@@ -9,12 +9,12 @@ use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};
 
 use super::fleet::observe;
-use super::speaker::{BASE, Base, Speaker};
+use super::speaker::{BASE, Base, Speaker, in_fleet};
 use crate::Failure;
 use crate::commands::inference::printer::{ReplyPrinter, warn_of_unanswered};
 use crate::commands::inference::storage::BaseStorage;
 use crate::context::Context;
-use crate::recipe::adapter_path;
+use crate::recipe::{adapter_path, require_named_tools};
 
 /// Place from which the base is loaded.
 pub(super) enum Source {
@@ -45,11 +45,20 @@ struct Session {
 }
 
 impl Session {
-    /// Finds an adapter. An empty name stands for the base.
-    fn new(context: &Context, source: &Source, adapter: &str) -> Result<Self, Failure> {
+    /// Finds an adapter. An empty name stands for the base. `names_tools` is whether the flags do.
+    fn new(
+        context: &Context,
+        source: &Source,
+        adapter: &str,
+        names_tools: bool,
+    ) -> Result<Self, Failure> {
         let name = if adapter.is_empty() { BASE } else { adapter };
         let is_local = matches!(source, Source::Local { .. }) && name != BASE;
         let folder = is_local.then(|| adapter_path(context, name.as_ref())).transpose()?;
+        if name != BASE {
+            let found = if is_local { name.to_owned() } else { in_fleet(context, name)?.1 };
+            require_named_tools(context, names_tools, found.as_ref(), folder.as_deref())?;
+        }
         Ok(Self { name: name.into(), folder, messages: Vec::new() })
     }
 
@@ -75,6 +84,8 @@ pub(super) struct Sessions {
     source: Source,
     format: Prompting,
     tools: Option<Toolbox>,
+    /// Whether the flags name tools, or say that there are none.
+    names_tools: bool,
     sessions: Vec<Session>,
     /// `None` after they were freed to take another storage. The next use loads them again.
     models: Option<Models>,
@@ -86,12 +97,12 @@ impl Sessions {
         context: &Context,
         source: Source,
         format: Prompting,
-        tools: Option<Toolbox>,
+        (tools, names_tools): (Option<Toolbox>, bool),
         adapters: &[String],
     ) -> Result<Self, Failure> {
-        let sessions = adapters.iter().map(|it| Session::new(context, &source, it));
+        let sessions = adapters.iter().map(|it| Session::new(context, &source, it, names_tools));
         let sessions = sessions.collect::<Result<_, _>>()?;
-        let mut loaded = Self { source, format, tools, sessions, models: None };
+        let mut loaded = Self { source, format, tools, names_tools, sessions, models: None };
         loaded.models = Some(loaded.take_models(context)?);
         Ok(loaded)
     }
@@ -135,7 +146,7 @@ impl Sessions {
         context: &Context,
         adapter: &str,
     ) -> Result<String, Failure> {
-        let mut session = Session::new(context, &self.source, adapter)?;
+        let mut session = Session::new(context, &self.source, adapter, self.names_tools)?;
         let models = self.take_models(context)?;
         let models = self.models.insert(models);
         let speaker = session.speaker(context, &models.base, &self.format, self.tools.as_ref());

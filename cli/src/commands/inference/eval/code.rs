@@ -1,7 +1,6 @@
 //! The Python files that travel with an evaluation job: those of its rewards, scorers and tools.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
@@ -11,29 +10,7 @@ use fleetune_train::tasks::EvalOptions;
 
 use crate::Failure;
 use crate::commands::submission::Submitter;
-use crate::recipe::InputFile;
-
-/// Place of Python files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CodeSource {
-    /// Folder on this machine that their paths are relative to.
-    Folder(PathBuf),
-    /// Inputs of a training.
-    Job(Vec<Input>),
-}
-
-impl CodeSource {
-    /// Returns whether equal paths mean equal files in both.
-    fn is_same(&self, other: &Self) -> bool {
-        let real = |folder| Path::new(".").join(folder).canonicalize().ok();
-        match (self, other) {
-            (Self::Folder(a), Self::Folder(b)) if a != b => {
-                real(a).is_some_and(|a| Some(a) == real(b))
-            }
-            _ => self == other,
-        }
-    }
-}
+use crate::recipe::{CodeSource, InputFile};
 
 /// Returns the Python files of an evaluation: the inputs that the coordinator has, and the files of this machine.
 pub(super) fn python_inputs(

@@ -16,15 +16,13 @@ use fleetune_train::tasks::images::tasks_have_images;
 use fleetune_train::tasks::of_base::leave_out_learned;
 use fleetune_train::tasks::options::{own_scorers, set_scorers};
 
-use super::code::CodeSource;
 use super::later_training::later_prompts;
 use super::request::{EvalRequest, EvalWeights};
 use super::results::{Evaluated, Measured};
 use super::scorers::{scoring_of, training_of};
 use super::stored::{BASE, fetch, scratch_file};
 use super::subject::Subject;
-use super::tools::recipe_with_tools;
-use super::{DefaultTools, Eval, NAME_TOOLS, Plan, inherit_scorers, names_of};
+use super::{Eval, Plan, inherit_scorers, names_of};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
@@ -146,44 +144,24 @@ impl Eval {
                 )));
             }
         }
-        let training = Box::pin(self.choose_job_tools(&client, subject, request, output)).await?;
+        let own = Box::pin(subject.own_tools(&client)).await?;
+        let inherited = own.as_ref().filter(|_| !request.names_tools());
+        request.choose_job_tools(own.as_ref(), self.recipe.is_some())?;
+        if let Some(own) = inherited {
+            let text = format!("with the tools of {}; --no-tools leaves them out", own.of);
+            output.note(&sanitize_line(&text));
+        }
         let job = request.job_of(context, (subject, scorer_inputs), submitter, (scratch, output));
         let (spec, tasks) = Box::pin(job).await?;
         let result_of = stored.map(|it| it.job.id);
-        if let Some(training) = training.filter(|it| needs_removed_code(&spec, it)) {
-            submitter.removed_training = Some(training.id);
+        if let Some(weights) = stored {
+            let training = Box::pin(training_of(&client, &weights.job)).await?;
+            if needs_removed_code(&spec, &training) {
+                submitter.removed_training = Some(training.id);
+            }
         }
         let (name, priority) = (subject.name_of_job(), stored.map_or(0, |it| it.job.priority));
         Ok((submitter.stored_work(JobSpec { name, priority, ..spec }, result_of), tasks))
-    }
-
-    /// Decides the tools of a job. Without a recipe, stored weights have those of their training by default.
-    /// Returns that training.
-    async fn choose_job_tools(
-        &self,
-        client: &Client,
-        subject: &Subject,
-        request: &mut EvalRequest,
-        output: &Output,
-    ) -> Result<Option<JobView>, Failure> {
-        let (had_tools, training) = match subject {
-            Subject::Named(model) => (model.has_tools, None),
-            Subject::Stored(weights) => {
-                let training = training_of(client, &weights.job).await?;
-                let with_tools = recipe_with_tools(&training)?;
-                if let Some(recipe) = with_tools.as_ref().filter(|_| self.recipe.is_none()) {
-                    request.tools =
-                        DefaultTools::of(recipe, CodeSource::Job(training.inputs.clone()));
-                    if !request.keys.tool_keys().names_tools() {
-                        output.notice(&stored_tools_notice(&training));
-                    }
-                }
-                (with_tools.is_some(), Some(training))
-            }
-        };
-        request.choose_tools()?;
-        request.lacking_tools(had_tools, NAME_TOOLS).iter().for_each(|text| output.note(text));
-        Ok(training)
     }
 }
 
@@ -246,19 +224,6 @@ impl EvalRequest {
 fn needs_removed_code(evaluation: &JobSpec, training: &JobView) -> bool {
     let mut code = evaluation.inputs.iter().filter(|input| input.role == InputRole::Reward);
     training.files_removed_ms.is_some() && code.any(|input| training.inputs.contains(input))
-}
-
-/// Says that an evaluation has the tools of a `training`. A merge can outlive the files of its training, which
-/// then remain only if another job has them too.
-fn stored_tools_notice(training: &JobView) -> Notice {
-    let id = training.id;
-    if training.files_removed_ms.is_none() {
-        return Notice::note(format!("with the tools of job {id}; --no-tools leaves them out"));
-    }
-    Notice::warning(format!(
-        "the tools are those of job {id}, whose files were removed; if they are missing, {NAME_TOOLS}, \
-         or add --no-tools"
-    ))
 }
 
 /// Downloads and opens the file `name`, if the result has it.

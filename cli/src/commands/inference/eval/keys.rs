@@ -94,12 +94,6 @@ pub(crate) struct EvalKeys {
     #[command(flatten)]
     #[serde(flatten)]
     tool_args: ToolArgs,
-    /// Evaluate without the tools of the recipe or of the model's training
-    ///
-    /// By default, --recipe gives its tools, and --fleet uses those that a job has stored. --tools and
-    /// --environment-factory replace them.
-    #[arg(long, conflicts_with_all = ToolKeys::NAMES)]
-    no_tools: bool,
     /// Also score the rows that the model was trained on, which are otherwise left out
     #[arg(long)]
     keep_trained_rows: bool,
@@ -171,7 +165,7 @@ impl EvalKeys {
             Err(format!("`block_tokens` is 1, {BLOCK_OF_ONE}"))
         } else if keys.limit.is_some() && keys.sample.is_some() {
             Err("`limit` and `sample` exclude each other; remove one".into())
-        } else if keys.no_tools && keys.tool_args.keys() != ToolKeys::default() {
+        } else if keys.tool_args.is_contradictory() {
             Err("`no_tools` excludes the other keys of tools; remove it".into())
         } else if keys.fewshot_data.is_some() && keys.num_fewshot == 0 {
             Err("`fewshot_data` needs `num_fewshot`".into())
@@ -188,14 +182,14 @@ impl EvalKeys {
     /// Sets the limits of an answer that the options leave open.
     pub(crate) fn limit_unless_set(&mut self, new_tokens: Option<u64>, iterations: Option<u64>) {
         self.max_new_tokens = self.max_new_tokens.or(new_tokens.map(|it| it as usize));
+        let iterations = iterations.filter(|_| !self.tool_args.no_tools);
         let own = &mut self.tool_args.max_tool_calling_iterations;
-        *own = own.or(iterations.filter(|_| !self.no_tools));
+        *own = own.or(iterations);
     }
 
     /// Returns what the options say about tools.
     pub(crate) fn tool_keys(&self) -> ToolKeys {
-        let keys = self.tool_args.keys();
-        if self.no_tools { ToolKeys { tools: Some(Vec::new()), ..keys } } else { keys }
+        self.tool_args.keys()
     }
 
     /// Returns what the options say about prompts.

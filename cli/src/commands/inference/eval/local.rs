@@ -23,14 +23,15 @@ use super::later_training::later_prompts;
 use super::results::{Evaluated, Measured};
 use super::scorers::scoring_of;
 use super::stored::{BASE, scratch_file};
-use super::{CodeSource, Eval, EvalRequest, NAME_TOOLS, Plan, Scoring, inherit_scorers, names_of};
+use super::{Eval, EvalRequest, Plan, Scoring, inherit_scorers, names_of};
 use crate::Failure;
 use crate::commands::inference::storage::{BaseStorage, LocalRun, results_among};
 use crate::context::{Context, block_on_to_the_end};
 use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, Progress, sanitize_line};
 use crate::recipe::{
-    BaseModel, TextReading, TrainedBase, adapter_path, result_in, served_models, start_tools,
+    BaseModel, CodeSource, TextReading, TrainedBase, adapter_path, require_named_tools, result_in,
+    served_models, start_tools,
 };
 
 impl Eval {
@@ -51,14 +52,6 @@ impl Eval {
         {
             self.inherit_builtin_scorers(context, name, &mut request)?;
         }
-        if let Some(name) = first_name.as_ref().filter(|_| request.options.tools().is_none()) {
-            // The choice of the storage reports a record that cannot be read.
-            let had_tools = TrainedBase::of_name(context, name).is_ok_and(|it| it.tools.is_some());
-            request
-                .lacking_tools(had_tools, NAME_TOOLS)
-                .iter()
-                .for_each(|it| context.output.note(it));
-        }
         let base_model = self.base_model(context, adapter.is_some())?;
         let is_alone = self.adapters.is_empty() && adapter.is_none() && base_model.is_none();
         let whole_model =
@@ -75,6 +68,12 @@ impl Eval {
             _ => self.adapters.clone(),
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
+        let whole = self.model.as_deref().filter(|_| first.is_none());
+        let with_paths = self.adapters.iter().zip(&adapters);
+        let asked = with_paths.filter_map(|(name, path)| Some((Path::new(name), path.as_deref()?)));
+        for (name, path) in asked.chain(whole.map(|name| (name, model.as_path()))) {
+            require_named_tools(context, request.names_tools(), name, Some(path))?;
+        }
         let trained = prompting_over(requested_prompting(&request.options), &model, first)?;
         if request.has_plain_text(&trained)? {
             let of_training = first_name

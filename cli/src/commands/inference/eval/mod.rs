@@ -32,7 +32,6 @@ use fleetune_train::tasks::EvalOptions;
 use fleetune_train::tasks::options::{set_image_folder, set_stop};
 
 use self::answers::AnswersFile;
-pub(crate) use self::code::CodeSource;
 use self::examples::TrainingSets;
 pub(crate) use self::keys::EvalKeys;
 pub(crate) use self::list::ListAnswers;
@@ -40,7 +39,7 @@ pub(crate) use self::of_versions::{Contender, GateArgs, evaluate_versions};
 pub(crate) use self::request::{EvalRequest, EvalWeights};
 pub(crate) use self::scorers::{Scoring, names_of, of_flags as scorers_of_flags};
 use self::subject::Subject;
-pub(crate) use self::tools::DefaultTools;
+use self::tools::DefaultTools;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
@@ -51,15 +50,12 @@ use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
-    RecipeOnDisk, RewardModels, TextReading, drop_idle_rpo_alpha, fetch_encoders, judges_of,
-    names_adapter, pin_judges, pinned_scorers, result_named,
+    CodeSource, RecipeOnDisk, RewardModels, TextReading, drop_idle_rpo_alpha, fetch_encoders,
+    judges_of, names_adapter, pin_judges, pinned_scorers, result_named,
 };
 
 /// Flags that only an evaluation on this machine takes.
 const LOCAL_FLAGS: [&str; 2] = ["base", "device"];
-
-/// Remedy for an evaluation without tools.
-const NAME_TOOLS: &str = "name them with --tools, --environment-factory or --recipe";
 
 /// Measure a model and its adapters on rows of your own.
 ///

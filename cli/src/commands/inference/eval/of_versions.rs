@@ -14,9 +14,10 @@ use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::submission::{SendArgs, Submitter};
-use crate::context::Context;
+use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::scratch_folder;
 use crate::output::Output;
+use crate::recipe::{Asker, OwnTools};
 
 // A doc comment here would replace the command's own help.
 #[derive(Clone, Debug, Args)]
@@ -40,7 +41,7 @@ pub(crate) struct Contender {
 }
 
 impl GateArgs {
-    /// Returns the request for some `rows`, with the scorers of the `candidate`. It starts runtimes of its own.
+    /// Returns the request for some `rows`, with the scorers and tools of the `candidate`. It starts runtimes of its own.
     pub(crate) fn request(
         &self,
         context: &Context,
@@ -75,7 +76,10 @@ impl GateArgs {
             let name = PathBuf::from(candidate.to_string());
             eval.inherit_builtin_scorers(context, &name, &mut request)?;
         }
-        request.choose_tools()?;
+        let name = candidate.to_string();
+        let own =
+            block_on_to_the_end(Box::pin(OwnTools::find(context, Path::new(""), &name, None)))?;
+        request.choose_job_tools(own.as_ref(), eval.recipe.is_some())?;
         Ok(request)
     }
 }
@@ -91,6 +95,12 @@ impl EvalRequest {
     ) -> Result<JobSpec, Failure> {
         let find = || Subject::of_name(context, &id.to_string(), None);
         let subject = tokio::task::block_in_place(find)?;
+        let client = context.client()?;
+        if let Some(own) = Box::pin(subject.own_tools(&client)).await?
+            && !self.names_tools()
+        {
+            own.code_for(Asker::Comparison)?;
+        }
         let job = self.job_of(context, (&subject, None), submitter, (scratch, output));
         let (spec, _) = Box::pin(job).await?;
         Ok(JobSpec { name: subject.name_of_job(), ..spec })

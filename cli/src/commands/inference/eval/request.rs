@@ -24,7 +24,7 @@ use fleetune_train::tasks::options::{file_options, requested_prompting, set_scor
 use fleetune_train::tasks::read::file_options_of;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
-use super::code::{CodeSource, python_inputs};
+use super::code::python_inputs;
 use super::examples::TrainingSets;
 use super::keys::EvalKeys;
 use super::rows::Rows;
@@ -33,7 +33,7 @@ use super::tools::DefaultTools;
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::context::Context;
-use crate::recipe::{InputFile, TextReading, encoder_inputs, packed_rows};
+use crate::recipe::{CodeSource, InputFile, TextReading, encoder_inputs, packed_rows};
 
 /// Rows and options of an evaluation.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ pub(crate) struct EvalRequest {
     /// Folder that the paths in `keys` are relative to.
     pub(super) folder: PathBuf,
     /// Tools of the recipe or the training. After [`Self::choose_tools`], their source is that of the chosen ones.
-    pub(crate) tools: DefaultTools,
+    pub(super) tools: DefaultTools,
     /// Limit of tokens that comes with the scorers.
     scoring_tokens: Option<usize>,
     pub(super) directions: Directions,

@@ -24,7 +24,7 @@ use crate::commands::inference::storage::unless_packed;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, scratch_folder};
-use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, version_in};
+use crate::recipe::{InputFile, ModelForJob, OwnTools, TextReading, TrainedBase, version_in};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -42,8 +42,7 @@ pub(super) struct NamedModel {
     may_stream: bool,
     /// Way in which its training has read plain text, or why that is not known.
     text: Result<TextReading, String>,
-    /// Whether its training had tools.
-    pub(super) has_tools: bool,
+    tools: Option<OwnTools>,
 }
 
 impl Subject {
@@ -69,7 +68,14 @@ impl Subject {
         let asked = storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained.storage);
         let quantization =
             unless_packed(asked, has_packed_weights(&spec), |it| context.output.note(it));
-        let (name, TrainedBase { may_stream, tools, .. }) = (name.into(), trained);
+        let path = model.adapter.as_deref().unwrap_or(&model.base.path);
+        let tools = block_on_to_the_end(Box::pin(OwnTools::find(
+            context,
+            Path::new(""),
+            name,
+            Some(path),
+        )))?;
+        let (name, TrainedBase { may_stream, .. }) = (name.into(), trained);
         Ok(Self::Named(Box::new(NamedModel {
             name,
             model,
@@ -77,7 +83,7 @@ impl Subject {
             quantization,
             may_stream,
             text,
-            has_tools: tools.is_some(),
+            tools,
         })))
     }
 
@@ -159,6 +165,14 @@ impl Subject {
         std::fs::write(&path, json!(prompting).to_string())
             .map_err(|it| Failure::io(&path, &it))?;
         Ok((prompting, Some(InputFile::new(artifact.input_role(), path, None)?)))
+    }
+
+    /// Returns the tools of its training.
+    pub(super) async fn own_tools(&self, client: &Client) -> Result<Option<OwnTools>, Failure> {
+        match self {
+            Self::Stored(weights) => OwnTools::of_job(client, weights).await,
+            Self::Named(it) => Ok(it.tools.clone()),
+        }
     }
 
     /// Returns how its training has read plain text.

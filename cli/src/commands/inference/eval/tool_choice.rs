@@ -1,19 +1,18 @@
-//! The tools of a request: their choice, their note, and their trial in a dry run.
+//! The tools of a request: their choice, and their trial in a dry run.
 
-use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_train::tasks::TaskSet;
 use fleetune_train::tasks::options::{set_toolbox, set_tools};
 
-use super::code::CodeSource;
 use super::request::EvalRequest;
-use super::tools::over;
+use super::tools::{DefaultTools, over};
 use crate::Failure;
 use crate::commands::options::tools::tools_of_flags;
 use crate::commands::submission::Submitter;
+use crate::recipe::{Asker, CodeSource, OwnTools};
 
 impl EvalRequest {
     /// Decides the tools, from the request's own keys and [`Self::tools`].
-    pub(crate) fn choose_tools(&mut self) -> Result<(), Failure> {
+    pub(super) fn choose_tools(&mut self) -> Result<(), Failure> {
         let own = self.keys.tool_keys();
         if own.names_tools() {
             self.tools.source = CodeSource::Folder(self.folder.clone());
@@ -22,21 +21,31 @@ impl EvalRequest {
         Ok(())
     }
 
-    /// Returns the note for weights that `were_trained_with_tools`, if the evaluation has none.
-    /// `remedy` says how to get them.
-    pub(crate) fn lacking_tools(
-        &self,
-        were_trained_with_tools: bool,
-        remedy: &str,
-    ) -> Option<String> {
-        let text = "the model was trained with tools, and is evaluated without any";
-        (were_trained_with_tools && self.options.tools().is_none()).then(|| {
-            if self.keys.tool_keys().names_tools() {
-                text.into()
+    /// Returns whether the request or its recipe says which tools the model has.
+    pub(super) fn names_tools(&self) -> bool {
+        self.keys.tool_keys().names_tools() || self.tools.keys.names_tools()
+    }
+
+    /// Decides the tools of a job for weights with these `own` tools. Their limits hold unless the request
+    /// `has_recipe`, also beside named tools, so that both tests are alike.
+    pub(crate) fn choose_job_tools(
+        &mut self,
+        own: Option<&OwnTools>,
+        has_recipe: bool,
+    ) -> Result<(), Failure> {
+        if let Some(own) = own {
+            let source = if self.names_tools() {
+                own.source.as_ref().filter(|_| !has_recipe)
             } else {
-                format!("{text}; {remedy}")
+                Some(own.code_for(Asker::Evaluation)?)
+            };
+            if let Some(source) = source.cloned() {
+                let (keys, max_new_tokens) =
+                    (own.keys.clone(), own.max_new_tokens.filter(|_| !has_recipe));
+                self.tools = DefaultTools { keys, source, has_any: true, max_new_tokens };
             }
-        })
+        }
+        self.choose_tools()
     }
 
     /// Starts the tools of a dry run for its checks, and tries their environment on the first of `tasks`.

@@ -3,18 +3,14 @@
 use std::path::PathBuf;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::inputs::TrainingTools;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
-use fleetune_shared::view::JobView;
-use serde_json::Value;
 
-use super::code::CodeSource;
-use crate::Failure;
-use crate::recipe::recipe_of;
+use crate::recipe::CodeSource;
 
 /// Tools that an evaluation has unless it names its own.
 #[derive(Clone, Debug)]
-pub(crate) struct DefaultTools {
+pub(super) struct DefaultTools {
     pub(super) keys: ToolKeys,
     pub(super) source: CodeSource,
     /// Whether the recipe has any. Their token limit also holds without them, so that both tests are alike.
@@ -32,21 +28,11 @@ impl Default for DefaultTools {
 
 impl DefaultTools {
     /// Returns those of a recipe whose Python files are at `source`.
-    pub(crate) fn of(recipe: &Recipe, source: CodeSource) -> Self {
-        let sampled = recipe.objective.online().map(|it| it.generation.max_completion_length);
-        let has_any = recipe.tools().is_some();
-        let max_new_tokens = sampled.or(recipe.named_answer_limit()).filter(|_| has_any);
+    pub(super) fn of(recipe: &Recipe, source: CodeSource) -> Self {
+        let tools = TrainingTools::of(recipe, &[]);
+        let (has_any, max_new_tokens) = (tools.is_some(), tools.and_then(|it| it.max_new_tokens));
         Self { keys: ToolKeys::of(recipe.keys()), source, has_any, max_new_tokens }
     }
-}
-
-/// Returns the recipe of a job if it has tools. No other recipe is parsed.
-pub(super) fn recipe_with_tools(job: &JobView) -> Result<Option<Recipe>, Failure> {
-    let keys = serde_json::from_str::<Value>(&job.recipe_json);
-    if !keys.is_ok_and(|keys| ToolKeys::NAMES.iter().any(|name| !keys[name].is_null())) {
-        return Ok(None);
-    }
-    Ok(Some(recipe_of(job)?.into_accepted()?).filter(|recipe| recipe.tools().is_some()))
 }
 
 /// Returns the keys in effect. Either of `tools` and `environment_factory` replaces both defaults.
@@ -58,7 +44,7 @@ pub(super) fn over(own: ToolKeys, default: &ToolKeys) -> ToolKeys {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -70,6 +70,7 @@ pub(super) struct RowArgs {
         "data", "recipe", "set", "fleet", "device", "system", "chat_template_kwargs",
         "max_new_tokens", "temperature", "top_p", "top_k", "seed",
         "prompt_style", "named", "base", "tools", "environment_factory", "max_tool_calling_iterations",
+        "no_tools",
     ])]
     job: Option<Selector>,
     #[command(flatten, next_help_heading = "With --fleet")]
@@ -169,6 +170,8 @@ impl Generate {
         let begun = fleetune_train::resume::begun_run(Some(&file.work))?.map(|it| it.recipe);
         if let Some(begun) = &begun {
             disk.keep_defaults_of(begun);
+        } else {
+            block_on_to_the_end(Box::pin(disk.inherit_tools(context, false)))?;
         }
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
@@ -273,6 +276,7 @@ impl Generate {
             }),
         };
         disk.change(&Changes::of_keys("flags", &keys)?.then(rows.set.changes()?), &context.output)?;
+        disk.file.environment_factory.take_if(|_| self.tools.no_tools);
         rows.args.apply(&mut disk.file);
         if files == ModelFiles::ListedWeights {
             rows.args.send.require_fleet(context, &[&disk]).await?;

@@ -31,7 +31,9 @@ use crate::commands::training::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{Changes, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, judges_of, pin_judges};
+use crate::recipe::{
+    Changes, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, common_tools, judges_of, pin_judges,
+};
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
 const OUTLINES_MAX: usize = 16;
@@ -289,6 +291,13 @@ impl<'a> Planner<'a, '_> {
                 && let Some(trained) = recipe_of_stage(&parent.spec)
             {
                 disk.continue_stage(trained, &self.output);
+            }
+            let has_adapter =
+                disk.file.init_adapter.is_some() || disk.file.swept("init_adapter").is_some();
+            if role == InputRole::Adapter || (role == InputRole::Model && !has_adapter) {
+                let trials = parent.result.by_values.iter().map(|(_, it)| it);
+                let all = Vec::from_iter(trials.chain([&parent.result]).map(|it| it.tools.clone()));
+                disk.continue_tools(common_tools(&all), true, &self.output)?;
             }
             parents.push(parent);
         }

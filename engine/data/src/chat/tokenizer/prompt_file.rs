@@ -18,6 +18,14 @@ pub(super) fn of_folder(folder: &Path) -> Result<Option<SavedPrompting>> {
     of_json(saved, has_hashes, &path)
 }
 
+/// Returns the schemas of the tools that the model or adapter in `folder` has saved.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn saved_tool_schemas(folder: &Path) -> Result<Vec<Value>> {
+    Ok(of_folder(folder)?.and_then(|it| it.tools).unwrap_or_default())
+}
+
 /// Decodes what the file at `path` has saved, unless that is null.
 pub(super) fn of_json(
     saved: Value,

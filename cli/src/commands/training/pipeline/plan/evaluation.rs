@@ -28,11 +28,8 @@ use super::super::references::stage_of_rows;
 use super::super::stage::{PlannedStage, StageResult};
 use super::{Planned, Planner, new_folder};
 use crate::Failure;
-use crate::commands::inference::eval::{
-    CodeSource, DefaultTools, EvalRequest, EvalWeights, Scoring, names_of,
-};
+use crate::commands::inference::eval::{EvalRequest, EvalWeights, Scoring, names_of};
 use crate::context::Context;
-use crate::output::sanitize_line;
 use crate::recipe::{InputFile, TextReading, fetch_encoders};
 
 /// One job of an evaluation stage.
@@ -107,8 +104,7 @@ impl<'a> Planner<'a, '_> {
     /// Gives a request the scorers, the tools and the few-shot rows of the training behind a result.
     fn inherit(&self, request: &mut EvalRequest, of: &StageResult) -> Result<(), Failure> {
         request.score_with(self.scoring(&of.scoring)?);
-        request.tools = DefaultTools::of(&of.recipe, CodeSource::Folder(of.scoring.folder.clone()));
-        request.choose_tools()?;
+        request.choose_job_tools(of.tools.as_ref(), false)?;
         let of_training = || (of.training_files.clone(), of.training_file_options.clone());
         request.examples.get_or_insert_with(of_training);
         Ok(())
@@ -202,12 +198,6 @@ impl<'a> Planner<'a, '_> {
         files: Vec<InputFile>,
     ) -> Result<JobSpec, Failure> {
         let is_base = self.stage.is_of_bases();
-        let had_tools = !is_base && of.recipe.tools().is_some();
-        if let Some(text) = request.lacking_tools(had_tools, "name them with `tools`")
-            && self.warned.insert(format!("{}: {text}", self.name))
-        {
-            self.output.note(&sanitize_line(&format!("stage `{}`: {text}", self.name)));
-        }
         if request.has_plain_text(&of.prompting)? {
             if self.stage.is_of_gate {
                 return Err(refused("a gate tests answers, and plain text has none".into()));
