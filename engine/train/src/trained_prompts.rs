@@ -74,9 +74,14 @@ impl EarlierPrompts for TrainedPrompts {
 }
 
 impl TrainedPrompts {
-    /// Reads those that the split of a run follows.
-    pub(crate) fn before_split(order: &TrainOrder, recipe: &Recipe) -> Result<Self> {
-        Ok(if shares_split(recipe) { Self::before(order, recipe)?.0 } else { Self::default() })
+    /// Reads those that a run keeps out of its validation rows, and that its split follows.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn before_validation(order: &TrainOrder, recipe: &Recipe) -> Result<Self> {
+        let are_needed = recipe.data.held_out != HeldOut::None
+            && EvalDefaults::of(recipe.keys().edition()).leaves_out_trained_rows;
+        Ok(if are_needed { Self::before(order, recipe)?.0 } else { Self::default() })
     }
 
     /// Reads those of the weights that a run starts from, as [`Self::read_for`] does.

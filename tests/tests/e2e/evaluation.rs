@@ -482,6 +482,13 @@ fn a_preview_of_all_rows_lacks_those_that_validate() {
     let flags = "--data rows.jsonl --no-base --max-new-tokens 4 --answers said.jsonl";
     assert_eq!(run(sandbox, &format!("eval out {flags}"))[0]["rows"], 1);
     assert!(first_answer(sandbox).to_string().contains(&format!("Bay {}?", hidden[0])));
+
+    // A later stage keeps that row, and draws its second one from the new rows.
+    write(sandbox, "rows.jsonl", String::from_iter((0..16).map(row)));
+    write_recipe(sandbox, "two.yaml", json!({"test_split_size": 1, "init_adapter": "out"}));
+    let shown = run(sandbox, "train two.yaml --preview 16").to_string();
+    let later = Vec::from_iter((0..16).filter(|n| !shown.contains(&format!("Bay {n}?"))));
+    assert!(later.len() == 2 && later[0] == hidden[0] && later[1] >= 8, "{later:?}");
 }
 
 #[test]

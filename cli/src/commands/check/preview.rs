@@ -7,6 +7,7 @@ use fleetune_data::{Preview, RowPreview, Segment};
 use fleetune_model::spec_of;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Device, Recipe};
+use fleetune_train::trained_prompts::TrainedPrompts;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -25,7 +26,9 @@ pub(crate) fn preview(
     let order = planned.order(PathBuf::new(), Device::Cpu)?;
     let toolbox = start_tools(order.recipe.tools(), &planned.folder, &context.output)?;
     let schemas = toolbox.as_ref().map_or(&[][..], |it| &it.description().schemas);
-    let preview = preview_with_tools(&order, &spec_of(&order.model)?, rows as u64, schemas)?;
+    let learned = TrainedPrompts::before_validation(&order, &order.recipe)?;
+    let preview =
+        preview_with_tools(&order, &spec_of(&order.model)?, rows as u64, schemas, &learned)?;
     if context.output.mode == Mode::Json {
         // The result on stdout is a list of rows, so notes go to stderr.
         preview.notes.iter().for_each(|note| context.output.note(&sanitize_line(note)));

@@ -14,6 +14,7 @@ use fleetune_spec::{ModelSpec, TrainOrder};
 use super::dataset::Dataset;
 use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
+use super::later_split::{EarlierPrompts, Splitting};
 use super::new_classes::with_new_classes;
 use super::overlap::{Overlap, RowIds, trained_ids};
 use super::prompts::Prompts;
@@ -62,7 +63,8 @@ pub struct Preview {
 }
 
 /// Returns a preview of the first `count` rows of a training order for a model with `spec`. `tools`
-/// has the schemas of the recipe's tools. If these are all rows, it leaves out those for validation.
+/// has the schemas of the recipe's tools. If these are all rows, it leaves out those for validation,
+/// whose draw follows the `earlier` stages.
 ///
 /// # Errors
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
@@ -71,6 +73,7 @@ pub fn preview_with_tools(
     spec: &ModelSpec,
     count: u64,
     tools: &[serde_json::Value],
+    earlier: &dyn EarlierPrompts,
 ) -> Result<Preview> {
     let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
     let options = &FileOptions::of_recipe(&order.recipe);
@@ -91,7 +94,8 @@ pub fn preview_with_tools(
         && !options.reads_blocks(&settings);
     // The draw depends on all rows.
     if draws_rows && !has_more_rows(&order.data, &order.recipe, count, Extent::All)? {
-        dataset = without_validation(&dataset, &settings, split_seed(&order.recipe))?;
+        let split = Splitting { rule: Split::ByTasks, earlier: Some(earlier) };
+        dataset = without_validation(&dataset, &settings, split, split_seed(&order.recipe))?;
     }
     let mut dataset = dataset.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
@@ -102,9 +106,14 @@ pub fn preview_with_tools(
 }
 
 /// Returns `all` rows of a run but those that `test_split_size` draws.
-fn without_validation(all: &Dataset, settings: &DataSettings, seed: u64) -> Result<Dataset> {
+fn without_validation(
+    all: &Dataset,
+    settings: &DataSettings,
+    split: Splitting<'_>,
+    seed: u64,
+) -> Result<Dataset> {
     let mut trained = [Vec::from_iter(0..all.len() as u32)];
-    hold_out(all, &mut trained, settings, Split::ByTasks, seed)?;
+    hold_out(all, &mut trained, settings, split, seed)?;
     let mut rows = all.select(&trained[0])?;
     let (held, all) = (all.len() - rows.len(), all.len());
     rows.notes

@@ -88,7 +88,7 @@ pub(crate) fn with_all_rows(
     observer: &mut dyn Observer,
 ) -> Result<(Option<ModelFormat>, TrainingData)> {
     let template = recipe.data.chat_template_path.as_deref().map(Path::new);
-    let learned = TrainedPrompts::before_split(order, recipe)?;
+    let learned = TrainedPrompts::before_validation(order, recipe)?;
     let load = |rules: Inheritance, observer: &mut dyn Observer| {
         let format = match rules {
             Inheritance::Current | Inheritance::MarkedTemplate | Inheritance::SpelledTokens => {
