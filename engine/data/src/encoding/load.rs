@@ -338,7 +338,7 @@ fn tokenise(
         .collect();
     let taught = Taught {
         classes: parser.classes.names(),
-        single_class: parser.classes.only().map(|(answer, _)| answer),
+        single_class: parser.classes.single_class().filter(|_| rules.settings().mends_rows),
         class_names: trained.class_names,
         has_lists: parser.has_list_answers,
         only_answer: if settings.rows_max == Some(read) { parser.classes.only() } else { None },

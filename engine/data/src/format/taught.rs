@@ -21,7 +21,7 @@ const SORTED_ROWS_MIN: usize = 10;
 pub(crate) struct Taught {
     /// Their answers; empty if these are free text.
     pub(crate) classes: Vec<String>,
-    /// The answer of all rows, if they have only one.
+    /// The answer of all rows, if they have only one and it is a label. Rules up to version 0.8 find none.
     #[serde(default)]
     pub(crate) single_class: Option<String>,
     /// Names of their codes, if a file or an earlier stage stores any.
@@ -55,7 +55,7 @@ impl Taught {
             return keys;
         }
         keys.class_names.clone_from(&self.class_names);
-        // After earlier classes, a single answer is a class too.
+        // After earlier classes, a single label is a class too.
         let has_earlier = layout.classes.as_ref().is_some_and(|it| !it.is_empty());
         let single = self.single_class.as_ref().filter(|_| has_earlier);
         keys.classes = if self.classes.is_empty() && single.is_none() {

@@ -270,6 +270,23 @@ fn a_new_class_extends_an_inherited_list_and_is_refused_by_the_list_of_the_recip
 }
 
 #[test]
+fn a_single_label_joins_the_classes_only_in_new_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let keys = json!({"dataset_columns": {"output": "output"}});
+    let first = classifier(&path("old.jsonl"), (4, &["a", "b"]), None, keys.clone());
+    first.steps();
+    for (edition, expected) in [(1, json!([])), (2, json!(["a", "b", "c"]))] {
+        let mut keys = keys.clone();
+        keys["defaults_edition"] = json!(edition);
+        let second = classifier(&path("new.jsonl"), (2, &["c"]), Some(&first), keys);
+        second.steps();
+        let saved: Value = serde_json::from_slice(&second.bytes("prompt_format.json")).unwrap();
+        assert_eq!(saved["classes"], expected);
+    }
+}
+
+#[test]
 fn new_tokens_are_refused_beside_an_adapter_without_tables() {
     let folder = tempfile::tempdir().unwrap();
     let (path, rows) = (folder.path().join("rows.jsonl"), (2, &["a"][..]));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use super::label::Label;
 
+const SENTENCE_ENDS: [char; 6] = ['.', '!', '?', '。', '！', '？'];
+
 /// Collector of answers, which tells whether they are the labels of classes.
 #[derive(Clone, Debug, Default)]
 pub struct Classes {
@@ -66,9 +68,34 @@ impl Classes {
         (self.spellings.len() == 1).then(|| (first.clone(), self.rows))
     }
 
+    /// Returns the label that all rows have, if it can join the classes of other rows. No other answer shows that
+    /// it is a class, so it needs the support of one, and must not be a sentence.
+    #[must_use]
+    pub fn single_class(&self) -> Option<String> {
+        let (name, rows) = self.only()?;
+        (rows >= Self::SUPPORT_MIN && !name.ends_with(SENTENCE_ENDS)).then_some(name)
+    }
+
     /// Returns two spellings of one label, if the answers have any.
     #[must_use]
     pub fn mixed_spellings(&self) -> Option<&(String, String)> {
         self.mixed.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_answer_is_a_class_only_if_it_is_a_repeated_label() {
+        let single = |answer: &str, rows: usize| {
+            let mut classes = Classes::default();
+            (0..rows).for_each(|_| classes.add(answer));
+            classes.single_class()
+        };
+        assert_eq!(single("old gold", 2).as_deref(), Some("old gold"));
+        assert_eq!(single("old gold", 1), None);
+        assert_eq!(single("I can't help with that.", 20), None);
     }
 }
