@@ -75,7 +75,7 @@ pub fn preview_with_tools(
     tools: &[serde_json::Value],
     earlier: &dyn EarlierPrompts,
 ) -> Result<Preview> {
-    let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
+    let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)), Some(earlier))?;
     let options = &FileOptions::of_recipe(&order.recipe);
     let sets = order.data.sets.as_slice();
     let tokenizer = tokenizer.as_ref();
@@ -237,7 +237,7 @@ fn check_sets(
     shown: usize,
     tools: &[serde_json::Value],
 ) -> Result<(DataCheck, Option<Datasets>)> {
-    let (settings, tokenizer, reading) = open(order, spec, rows_max)?;
+    let (settings, tokenizer, reading) = open(order, spec, rows_max, None)?;
     let options = &FileOptions::of_recipe(&order.recipe);
     let mut scan = Scan::default();
     let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
@@ -298,6 +298,7 @@ fn open(
     order: &TrainOrder,
     spec: &ModelSpec,
     rows_max: Option<u64>,
+    earlier: Option<&dyn EarlierPrompts>,
 ) -> Result<(DataSettings, Option<Tokenizer>, Reading)> {
     let recipe = order.recipe.clone().fit_model(spec);
     let recipe = recipe.map_err(|e| BasicError::input(e.to_string()))?;
@@ -314,7 +315,7 @@ fn open(
     let Some(format) = format else { return Ok((settings, None, reading)) };
     let format = format.with_image_options(&recipe.image_options())?;
     let prompting = |format: &ModelFormat| prompting_of_recipe(&recipe).over(format.prompting());
-    let (format, _) = with_new_classes(format, (&recipe, spec), |format| {
+    let (format, _) = with_new_classes(format, (&recipe, spec), earlier, |format| {
         let source = RowSource {
             sets: &order.data.sets,
             settings: &all_rows.inheriting(&prompting(format)),
@@ -326,7 +327,8 @@ fn open(
             tools: None,
         };
         let mut scan = Scan { extent: Extent::FirstRows, ..Scan::default() };
-        Dataset::load_unpacked(source, &mut scan).map(|(rows, _)| rows)
+        Dataset::load_unpacked(source, &mut scan)
+            .map(|(train, _)| Datasets { train, held_out: None })
     })?;
     // Rows beyond those that are read may teach any of them.
     let format = LearnableTokens::of(&format, &recipe, spec).apply(format);

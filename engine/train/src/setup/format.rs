@@ -108,9 +108,9 @@ pub(crate) fn with_all_rows(
             (format, _) => format,
         };
         let listing = format.map(|format| {
-            with_new_classes(format, (recipe, spec), |format| {
+            with_new_classes(format, (recipe, spec), Some(&learned), |format| {
                 let source = RecipeData::new(&order.data, recipe, spec, Some(format));
-                source.rows(RowRules::Current, inspection.as_deref_mut()).map(|sets| sets.train)
+                source.rows(RowRules::Current, inspection.as_deref_mut())
             })
         });
         let (format, note) = listing.transpose()?.unzip();

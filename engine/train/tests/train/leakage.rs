@@ -270,6 +270,34 @@ fn a_new_class_extends_an_inherited_list_and_is_refused_by_the_list_of_the_recip
 }
 
 #[test]
+fn a_plain_list_grows_only_if_the_learned_rows_stay_known() {
+    let folder = tempfile::tempdir().unwrap();
+    let stage = |name: &str, classes: &[&str], mut keys: Value, earlier: Option<&Scenario>| {
+        let row = |(n, class): (usize, &&str)| {
+            format!("{}\n", json!({"prompt": format!("note {n}?"), "completion": class}))
+        };
+        keys["prompt_style"] = json!("plain");
+        let path = folder.path().join(name);
+        let run = classifier(&path, (0, classes), earlier, keys);
+        fs::write(&path, String::from_iter(classes.iter().enumerate().map(row))).unwrap();
+        run
+    };
+    let grown = ["a", "b", "a", "b", "c", "c", "c", "a"];
+    for edition in [1, 2] {
+        let keys =
+            json!({"system_prompt": "Answer with one of: a, b.", "defaults_edition": edition});
+        let first = stage("old.jsonl", &grown[..4], keys, None);
+        first.steps();
+        let second = stage("grown.jsonl", &grown, json!({"test_split_size": 2}), Some(&first));
+        if edition == 1 {
+            assert!(second.refusal().contains("remove those rows"));
+        } else {
+            assert!(second.run().1.logged("holds out no row that an earlier stage has learned"));
+        }
+    }
+}
+
+#[test]
 fn a_single_label_joins_the_classes_only_in_new_work() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
