@@ -245,8 +245,9 @@ fn resolve(
 /// Returns the files that keep the format in every checkpoint and in the result.
 pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
     let adds_tokens = recipe.keys().adds_tokens();
+    let format = format.cloned().map(ModelFormat::without_inherited_tools);
     let files = format.map(|format| match recipe.vision() {
-        Some(_) => format.clone().keeping_image_settings().files(adds_tokens),
+        Some(_) => format.keeping_image_settings().files(adds_tokens),
         None => format.files(adds_tokens),
     });
     Ok(files.transpose()?.unwrap_or_default())

@@ -202,6 +202,15 @@ impl ModelFormat {
         self
     }
 
+    /// Returns the format that a training saves. It has no inherited schemas, because no row got them.
+    #[must_use]
+    pub fn without_inherited_tools(mut self) -> Self {
+        if let (None, Some(inherited)) = (&self.tools, &mut self.prompting.tools) {
+            inherited.clear();
+        }
+        self
+    }
+
     /// Returns whether any prompt of its training had tools.
     #[must_use]
     pub fn knows_tools(&self) -> bool {
