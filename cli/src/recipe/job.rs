@@ -96,12 +96,21 @@ pub(super) fn require_compared_rows(
     };
     let has_other_rows = missing.iter().any(has_rows)
         || !(earlier.holds_out_rows() || earlier.eval_tasks.is_some())
-        || earlier.prompt_template != keys.prompt_template
-        || earlier.dataset_columns != keys.dataset_columns;
+        || !EvalDefaults::of(earlier.edition()).leaves_out_trained_rows
+        || Key::all().any(|key| changes_prompts(key, recipe) && earlier.differs_in(keys, key));
     if keeps_version && has_other_rows && leaves_out_rows(recipe) {
         return Err(cannot_compare());
     }
     Ok(())
+}
+
+/// Returns whether a key can change the prompts that are compared. These include both sides of a split.
+fn changes_prompts(key: &Key, recipe: &Recipe) -> bool {
+    match key.name() {
+        "test_split_size" | "split_seed" => false,
+        "seed" => recipe.data.mixing.is_some(),
+        _ => key.shapes_rows(),
+    }
 }
 
 fn cannot_compare() -> Failure {
@@ -127,8 +136,7 @@ fn leaves_out_rows(recipe: &Recipe) -> bool {
 fn prompts_of(runs: &[&ResolvedRecipe]) -> Result<Vec<PromptId>, Failure> {
     let (mut seen, mut prompts) = (HashSet::new(), HashSet::new());
     for run in runs {
-        let is_mixed = run.recipe.data.mixing.is_some();
-        let counts = |key: &Key| if key.name() == "seed" { is_mixed } else { key.shapes_rows() };
+        let counts = |key: &Key| changes_prompts(key, &run.recipe);
         if seen.insert(format!("{:?}", run.recipe.keys().values_of(counts))) {
             let order = run.order(PathBuf::new(), Device::Cpu)?;
             let within = "in the search for rows that the registered version has learned";
@@ -157,5 +165,10 @@ mod tests {
         assert!(is_taken("job:1", split, split, &new_rows));
         assert!(!is_taken("model:tone@1", split, split, &new_rows));
         assert!(!is_taken("model:tone@1", "", split, &[]));
+        let with = |key: &str| format!("{split}\n{key}");
+        assert!(is_taken("model:tone@1", split, &with("seed: 7\nlearning_rate: 0.001"), &[]));
+        for key in ["max_samples: 100", "system_prompt: Be brief.", "defaults_edition: 1"] {
+            assert!(!is_taken("model:tone@1", &with(key), split, &[]), "{key}");
+        }
     }
 }
