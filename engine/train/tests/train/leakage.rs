@@ -301,7 +301,8 @@ fn a_plain_list_grows_only_if_the_learned_rows_stay_known() {
 fn a_single_label_joins_the_classes_only_in_new_work() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
-    let keys = json!({"dataset_columns": {"output": "output"}});
+    let keys =
+        json!({"prompt_template": "{{ instruction }}", "completion_template": "{{ output }}"});
     let first = classifier(&path("old.jsonl"), (4, &["a", "b"]), None, keys.clone());
     first.steps();
     for (edition, expected) in [(1, json!([])), (2, json!(["a", "b", "c"]))] {
