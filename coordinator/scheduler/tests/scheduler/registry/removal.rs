@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_scheduler::registry::prompts::private_prompts;
 use fleetune_scheduler::serving::Reader;
 use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::registry::{ModelFileSet, PrivatePrompts};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{
     ByteSize, JobId, JobSelection, JobSpec, PipelinePhase, PipelineSpec, RequestId, StageNeed,
@@ -187,4 +190,38 @@ fn du_counts_a_registered_file_once_for_the_owner_of_the_name() {
     assert_eq!(all["bob"], [(StoredKind::Results, ByteSize(ADAPTER_BYTES))].into());
     let alone = stored_bytes(&fleet.state, |user| user == "bob").kinds();
     assert_eq!(alone[&StoredKind::Results], ByteSize(2 * ADAPTER_BYTES));
+}
+
+#[test]
+fn a_version_keeps_the_prompts_of_a_version_before_several_jobs() {
+    let hashes = |blob: u8| file(TRAINED_PROMPTS_FILE, 100 + blob, 1);
+    let weights = |blob: u8| {
+        let mut weights = adapter(blob).weights;
+        weights.adapter_files.push(hashes(blob));
+        weights
+    };
+    let run = |fleet: &mut Fleet, user: &str, start: &ModelFileSet, blob: u8| {
+        let id = fleet.submit(JobSpec { inputs: start.inputs(), ..of(user, needs(1.0)) });
+        fleet.settle();
+        let artifact = weights(blob).artifact();
+        let report = Report::Finished { artifact, summary: Box::default() };
+        fleet.report(id, 1, "one", report).reply.unwrap();
+        id
+    };
+    // A version of 0.8.0 has its hashes only in its job.
+    for is_of_release in [false, true] {
+        let mut fleet = Fleet::with(&[("one", 24.0)]);
+        let mut version = adapter(1);
+        let of_ann = PrivatePrompts { user: "ann".into(), file: hashes(1) };
+        if is_of_release {
+            let base = ModelFileSet { adapter_files: Vec::new(), ..weights(1) };
+            version.origin.job = Some(run(&mut fleet, "ann", &base, 1));
+        } else {
+            version.prompts.push(of_ann.clone());
+        }
+        fleet.register_as("ann", "first", "q", &version, &[]).unwrap();
+        run(&mut fleet, "bob", &version.weights, 2);
+        let kept = private_prompts(&fleet.state, "bob", &weights(2).inputs(), &weights(3));
+        assert_eq!(kept, [PrivatePrompts { user: "bob".into(), file: hashes(3) }, of_ann]);
+    }
 }
