@@ -10,7 +10,8 @@ use fleetune_data::Tokenizer;
 use fleetune_import::imported::{Imported, import};
 use fleetune_import::{Expected, Tool};
 use fleetune_shared::model_spec::packed::blocks::dequantized_model;
-use fleetune_shared::recipe::{RecipeKeys, read_values};
+use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{FinetuningTask as Task, RecipeKeys, read_values};
 use fleetune_shared::registry::weight_names;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 use tokio::time::timeout;
@@ -18,11 +19,14 @@ use tokio::time::timeout;
 use super::adapter_base::{inherit_base, names_model, names_stored_base};
 use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
+use super::inherited_tools::{InheritedTools, common_tools};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
 use super::names::{has_known_sizes, name_on_hub, source_of, version_in, whole_model, with_tokens};
+use super::own_tools::{Asker, OwnTools};
 use super::quantized_training::{QuantizedTraining, always_inherits, leaves_storage_open};
 use super::reward_commands::as_commands;
+use super::tools::CodeSource;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
 use crate::context::Context;
@@ -61,6 +65,7 @@ pub(crate) struct RecipeOnDisk {
     /// Inputs and model of the job that the recipe comes from.
     pub(super) earlier: Option<(Derived, ModelSpec)>,
     pub(super) images: KnownImages,
+    pub(super) tools: InheritedTools,
     output: Output,
 }
 
@@ -119,6 +124,7 @@ impl RecipeOnDisk {
             stage_training: None,
             earlier: None,
             images: KnownImages::default(),
+            tools: InheritedTools::default(),
             output: Output::new(Mode::Quiet),
         }
     }
@@ -165,6 +171,65 @@ impl RecipeOnDisk {
         if let Some(trained) = &self.stage_training {
             trained.pass_to_generation(&mut self.file, output);
         }
+    }
+
+    /// Returns whether the recipe sets or sweeps its tools.
+    fn chooses_tools(&self) -> bool {
+        let is_swept = |key: &str| self.file.swept(key).is_some();
+        ToolKeys::of(&self.file).names_tools()
+            || is_swept("tools")
+            || is_swept("environment_factory")
+    }
+
+    /// Gives a recipe that names no tools the `own` ones of the weights that it starts from, or refuses it. A task
+    /// without calls only passes them on to its result.
+    pub(crate) fn continue_tools(
+        &mut self,
+        own: Option<OwnTools>,
+        is_job: bool,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let Some(own) = own.filter(|_| !self.chooses_tools()) else { return Ok(()) };
+        let task = self.file.task.unwrap_or_default();
+        if matches!(task, Task::Sft | Task::Grpo | Task::Rloo | Task::Generate) {
+            let asker = if is_job { Asker::Recipe(&self.folder) } else { Asker::ThisMachine };
+            if let CodeSource::Job(files) = own.code_for(asker)? {
+                self.tools.files.clone_from(files);
+            }
+            let ToolKeys { tools, environment_factory, max_tool_calling_iterations } =
+                own.keys.clone();
+            let file = &mut self.file;
+            (file.tools, file.environment_factory) = (tools, environment_factory);
+            file.max_tool_calling_iterations =
+                file.max_tool_calling_iterations.or(max_tool_calling_iterations);
+            let text = format!("with the tools of {}; `tools: []` leaves them out", own.of);
+            output.note(&sanitize_line(&text));
+        }
+        self.tools.own = Some(own);
+        Ok(())
+    }
+
+    /// Applies [`Self::continue_tools`] to the weights that were fetched. [`Self::fetch`] does that for a job.
+    pub(crate) async fn inherit_tools(
+        &mut self,
+        context: &Context,
+        is_job: bool,
+    ) -> Result<(), Failure> {
+        let file = &self.file;
+        if self.chooses_tools() || file.task == Some(Task::Loop) {
+            return Ok(());
+        }
+        let names = if file.init_adapter.is_some() || file.swept("init_adapter").is_some() {
+            self.names(&InputSlot::Adapter, file.init_adapter.as_ref())
+        } else {
+            self.names(&InputSlot::Model, file.model_name_or_path.as_ref())
+        };
+        let mut all = Vec::new();
+        for name in names {
+            let path = self.resolve(&name);
+            all.push(Box::pin(OwnTools::find(context, &self.folder, &name, Some(&path))).await?);
+        }
+        self.continue_tools(common_tools(&all), is_job, &context.output)
     }
 
     /// Returns the training whose storage a run takes if it fits nowhere as written: that of its
@@ -253,6 +318,7 @@ impl RecipeOnDisk {
         }
         let sweeps_tokens = ["add_tokens", "add_special_tokens"].map(|key| self.file.swept(key));
         let adds_tokens = self.file.adds_tokens() || sweeps_tokens.iter().any(Option::is_some);
+        let is_job = files == ModelFiles::ListedWeights;
         // Tokens are added to a copy of the weights on this machine.
         let files =
             if adds_tokens && files == ModelFiles::ListedWeights { ModelFiles::All } else { files };
@@ -285,6 +351,9 @@ impl RecipeOnDisk {
                 }
             }
             self.fetched.insert(name, adapter);
+        }
+        if is_job {
+            Box::pin(self.inherit_tools(context, true)).await?;
         }
         for name in encoders::names(&self.file) {
             let filler = self.filler(&InputSlot::RewardModel(name.clone()));
@@ -376,6 +445,7 @@ impl RecipeOnDisk {
             _ => set.as_ref(),
         };
         match &self.earlier {
+            _ if self.tools.fills(slot) => Filler::EarlierJob,
             Some((derived, _)) if !derived.missing.contains(slot) => Filler::EarlierJob,
             _ if name.is_some_and(|name| self.provided.contains_key(name)) => Filler::Stage,
             _ => Filler::Disk,

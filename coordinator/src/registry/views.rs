@@ -1,4 +1,4 @@
-//! Reads of the registry. Every user may read all of it but the hashes of prompts.
+//! Reads of the registry. Every user may read all of it but the hashes of prompts and undisclosed tools.
 
 use std::sync::Arc;
 
@@ -56,6 +56,7 @@ pub(crate) async fn version(
     let mut found: Option<VersionDetails> = found?;
     if let Some(details) = &mut found {
         details.version.prompts.retain(|it| caller.owns(&it.user));
+        details.version.tools.take_if(|it| !it.is_readable(|user| caller.owns(user)));
     }
     Ok(found)
 }

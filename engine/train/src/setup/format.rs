@@ -11,6 +11,7 @@ use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
 use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
 
@@ -138,6 +139,8 @@ pub(crate) fn with_all_rows(
             format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
         of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
         let format = format.map(|it| if data.has_tools() { it.with_tools_of_rows() } else { it });
+        let drops_tools = recipe.keys().tools.is_some() && recipe.tools().is_none();
+        let format = format.map(|it| if drops_tools { it.without_tools() } else { it });
         Ok((format.map(|format| format.with(of_rows)), data))
     };
     let message =

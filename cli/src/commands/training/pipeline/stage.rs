@@ -21,7 +21,7 @@ use super::references::stage_of_rows;
 use super::register::{GateFile, RegisterFile};
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
-use crate::recipe::{ResolvedRecipe, TextReading, WITH_TASK_REWARD};
+use crate::recipe::{OwnTools, ResolvedRecipe, TextReading, WITH_TASK_REWARD};
 
 pub(super) struct PlannedStage {
     /// Its name in the file. An evaluation of several trials or bases makes a stage for each.
@@ -46,6 +46,8 @@ pub(super) struct StageResult {
     pub(super) partly_outlined: Option<Box<TrainOrder>>,
     /// Scorers of the training behind it; for a sweep, those of the first trial.
     pub(super) scoring: Scoring,
+    /// Its tools; for a sweep, those of the first trial.
+    pub(super) tools: Option<OwnTools>,
     /// Files of that training's rows; none if a stage generates them.
     pub(super) training_files: Vec<PathBuf>,
     pub(super) training_file_options: FileOptions,
@@ -76,6 +78,7 @@ impl StageResult {
             row_tokens: None,
             partly_outlined: None,
             scoring: Scoring::of(&run.recipe, folder),
+            tools: run.tools_of_result(),
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
             training_file_options: FileOptions::of(run.recipe.keys()),
             text_readings: vec![TextReading::of(run.recipe.keys())],

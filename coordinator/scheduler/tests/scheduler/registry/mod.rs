@@ -48,6 +48,7 @@ pub(crate) fn version_of(base: ArtifactFile, adapter_files: Vec<ArtifactFile>) -
             vision: None,
         },
         prompts: Vec::new(),
+        tools: None,
         card: None,
         validation: Default::default(),
         main: None,

@@ -211,6 +211,13 @@ impl ModelFormat {
         self
     }
 
+    /// Returns the format of a run that has chosen to have no tools. Its result saves no inherited schemas.
+    #[must_use]
+    pub fn without_tools(mut self) -> Self {
+        self.prompting.tools.iter_mut().for_each(Vec::clear);
+        self
+    }
+
     /// Returns whether any prompt of its training had tools.
     #[must_use]
     pub fn knows_tools(&self) -> bool {
