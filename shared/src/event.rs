@@ -101,6 +101,9 @@ pub struct BestEvaluation {
 pub struct TrainSummary {
     /// Name of the device that computed, such as `NVIDIA GeForce RTX 3080` or `CPU`.
     pub device: String,
+    /// Version of the Fleetune that trained. Other work and runs up to 0.8.0 lack it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub fleetune_version: String,
     /// Completed optimizer steps.
     pub steps: u64,
     /// Mean loss of the first step.
@@ -115,6 +118,9 @@ pub struct TrainSummary {
     pub supervised_tokens: u64,
     /// Rows used for training.
     pub rows: u64,
+    /// Rows read from each file of `dataset_name`, and then of `eval_dataset`, if they were counted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub file_rows: Vec<u64>,
     /// Rows dropped because they exceed `max_length`.
     pub rows_dropped: u64,
     /// Rows truncated to `max_length`.

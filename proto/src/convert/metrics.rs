@@ -67,5 +67,5 @@ convert_struct! {
     supervised_tokens, rows, rows_dropped, rows_truncated, seconds, tokens_per_second,
     seconds_to_first_step, seconds_waited_for_data, estimate, memory_bytes_peak,
     peak_source: source_or_trainer, merge_logit_difference, eval_loss_last, eval_metric, rewards,
-    results, best, measured_batch,
+    results, best, measured_batch, file_rows, fleetune_version: printable,
 }

@@ -188,6 +188,8 @@ pub(crate) fn jobs() -> Vec<JobView> {
             tokens: 98_304,
             supervised_tokens: 48_000,
             rows: 200,
+            file_rows: Vec::new(),
+            fleetune_version: String::new(),
             rows_dropped: 1,
             rows_truncated: 2,
             seconds: 380.0,

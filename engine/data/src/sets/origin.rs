@@ -18,6 +18,8 @@ use crate::{BasicError, Result};
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     pub(super) files: Vec<PathBuf>,
+    /// Number of rows that were read from each of them.
+    pub(super) file_rows: Vec<u64>,
     pub(super) options: FileOptions,
     pub(super) left_out: LeftOut,
     /// Layout to whose codes the classes of the files are translated, if they are.

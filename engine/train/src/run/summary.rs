@@ -45,6 +45,7 @@ pub(crate) fn summary(
     let planned = setup.plan.estimate(model.spec(), recipe, order.device);
     TrainSummary {
         device: setup.ops.device_name().to_owned(),
+        fleetune_version: env!("CARGO_PKG_VERSION").to_owned(),
         steps: state.step,
         loss_first: totals.loss_first,
         loss_last: totals.loss_last,
@@ -52,6 +53,7 @@ pub(crate) fn summary(
         tokens: totals.tokens,
         supervised_tokens: totals.supervised_tokens,
         rows: stats.rows,
+        file_rows: setup.data.file_rows(recipe),
         rows_dropped: stats.dropped,
         rows_truncated: stats.truncated,
         seconds: timing.seconds,

@@ -197,6 +197,19 @@ impl TrainingData {
         }
     }
 
+    /// Returns the rows that were read from each file of `dataset_name`, and then of `eval_dataset`.
+    pub(crate) fn file_rows(&self, recipe: &Recipe) -> Vec<u64> {
+        // Rows that a split holds out are from the training files.
+        let has_own_files = matches!(recipe.data.held_out, HeldOut::Sets(_));
+        let held_out = self.held_out_rows().filter(|_| has_own_files);
+        self.training_rows()
+            .into_iter()
+            .chain(held_out)
+            .flat_map(Dataset::file_rows)
+            .copied()
+            .collect()
+    }
+
     /// Returns the statistics of the held-out data, if there is any.
     pub(crate) fn held_out_stats(&self) -> Option<DataStats> {
         match self {
