@@ -59,6 +59,7 @@ pub mod pipeline;
 mod pipeline_view;
 mod promotion;
 pub mod protocol;
+pub mod provenance;
 mod ratio;
 pub mod registry;
 pub mod result_check;

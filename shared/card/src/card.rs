@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::BlobHash;
 use fleetune_shared::ending::StopCause;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::model_files::PROMPTING;
+use fleetune_shared::provenance::file_digest;
 use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use fleetune_shared::recipe::{Prompting, Ranking, RecipeError};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::saved_prompting::SavedPrompting;
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::tool_use::is_tool_metric;
+use fleetune_shared::{BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -27,6 +28,12 @@ pub(crate) const STAGES_MAX: usize = MainScore::EARLIER_STAGES_MAX;
 #[serde(default)]
 pub struct ModelCard {
     pub(crate) name: String,
+    /// Job that made the result, if one did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<JobId>,
+    /// Version of the program that trained, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trained_by: Option<String>,
     /// One model, or all of a merge of models.
     pub(crate) bases: Vec<Source>,
     /// Datasets of the hub that it was trained on.
@@ -92,6 +99,30 @@ pub(crate) struct HashedFile {
     pub(crate) role: String,
     pub(crate) name: String,
     pub(crate) hash: BlobHash,
+    /// Whether `hash` is only the [digest](file_digest) of the file's hash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_digest: bool,
+    /// Rows that the run has read from a data file, if it has counted them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rows: Option<u64>,
+}
+
+impl HashedFile {
+    pub(crate) const TRAINING: &str = "training";
+    pub(crate) const VALIDATION: &str = "validation";
+
+    pub(crate) fn new(role: &str, name: String, hash: BlobHash) -> Self {
+        Self { role: role.into(), name, hash, is_digest: false, rows: None }
+    }
+
+    /// Returns whether the run itself has read rows from the file.
+    pub(crate) fn is_data(&self) -> bool {
+        [Self::TRAINING, Self::VALIDATION].contains(&self.role.as_str())
+    }
+
+    pub(crate) fn digest(&self) -> BlobHash {
+        if self.is_digest { self.hash } else { file_digest(self.hash) }
+    }
 }
 
 /// Scores on one set of rows.
@@ -244,6 +275,7 @@ impl ModelCard {
     /// Returns what a merged model keeps of the card of its adapter.
     pub(crate) fn after_merge(&self) -> Self {
         Self {
+            job: None,
             adapter_evaluations: self.evaluations.clone(),
             evaluations: Vec::new(),
             merged_evaluations: Vec::new(),
@@ -332,11 +364,6 @@ impl ModelCard {
     /// Records the warnings of the check of a result.
     pub fn set_warnings(&mut self, warnings: Vec<String>) {
         self.warnings = warnings;
-    }
-
-    /// Records the number of rows that a result was trained on, unless the run counted none.
-    pub fn set_rows(&mut self, rows: u64) {
-        self.rows = (rows > 0).then_some(rows);
     }
 
     /// Returns the metric and the direction by which the training on a card chose its weights.

@@ -8,6 +8,7 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::InputKind;
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::main_score::MainScore;
+use fleetune_shared::provenance::Provenance;
 use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::rules_beside;
@@ -115,7 +116,7 @@ pub async fn job_card<J: JobSource>(
     weights: &Artifact,
 ) -> Result<ModelCard, J::Error> {
     let (mut card, used) = of_stage(jobs, job, &weights.files).await?;
-    card.stages = earlier_stages(jobs, used).await?;
+    card.stages = earlier_stages(jobs, used, StageScores::Read).await?;
     if !card.merge.is_empty() {
         card = with_adapter(card);
     } else if weights.kind == ArtifactKind::Adapter {
@@ -130,6 +131,19 @@ pub async fn job_card<J: JobSource>(
         }
     }
     Ok(card.with_files(weights.kind == ArtifactKind::Adapter, &files))
+}
+
+/// Returns what a job's result is made from, also before it exists and after its files are removed.
+///
+/// # Errors
+/// Those of `jobs`.
+pub async fn job_provenance<J: JobSource>(jobs: &J, job: &JobView) -> Result<Provenance, J::Error> {
+    let (mut card, used) = described(job);
+    card.stages = earlier_stages(jobs, used, StageScores::Skipped).await?;
+    if !card.merge.is_empty() {
+        card = with_adapter(card);
+    }
+    Ok(card.provenance())
 }
 
 impl ModelCard {
@@ -325,6 +339,7 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
         }
     }
     card.name = last_part(&job.name).into();
+    card.job = Some(job.id);
     card.is_resumed = job.resumed_from.is_some();
     if let Some(Ending::Stopped(cause)) = job.ending() {
         card.stop_cause = Some(cause);
@@ -334,7 +349,7 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
         keys: job.sweep_keys.keys().cloned().collect(),
     });
     if let Some(summary) = &job.summary {
-        card.set_rows(summary.rows);
+        card.set_summary(summary, &job.inputs);
         if kind.makes_rows() {
             card.generated.clone_from(&summary.results);
             card.generated.retain(|_, value| value.is_finite());
@@ -343,11 +358,19 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
     (card, used)
 }
 
+/// Whether earlier stages get their scores, which take several requests for each.
+#[derive(Clone, Copy)]
+enum StageScores {
+    Read,
+    Skipped,
+}
+
 /// Finds the stages behind `used`, the nearest first, and returns them in the order of their jobs.
 /// Each result is searched once, however many stages have used it.
 async fn earlier_stages<J: JobSource>(
     jobs: &J,
     used: Vec<UsedResult>,
+    scores: StageScores,
 ) -> Result<Vec<Stage>, J::Error> {
     let mut open = VecDeque::from(used);
     let mut seen = BTreeSet::new();
@@ -363,7 +386,10 @@ async fn earlier_stages<J: JobSource>(
                 .extend(result.registered_stages(jobs).await?.into_iter().map(|it| (JobId(0), it)));
             continue;
         };
-        let (card, used) = of_stage(jobs, &job, &result.files).await?;
+        let (card, used) = match scores {
+            StageScores::Read => of_stage(jobs, &job, &result.files).await?,
+            StageScores::Skipped => described(&job),
+        };
         if card.is_stage() {
             open.extend(used);
             found.push((job.id, Stage { content: result.link.content, card }));
@@ -383,6 +409,7 @@ fn with_adapter(merge: ModelCard) -> ModelCard {
     card.add_inputs(merge.inputs);
     ModelCard {
         name: merge.name,
+        job: merge.job,
         merge: merge.merge,
         evaluations: merge.evaluations,
         links: merge.links,

@@ -17,6 +17,7 @@ pub mod job;
 mod markdown;
 pub mod merge;
 mod metadata;
+mod provenance;
 pub mod publishing;
 mod quoting;
 mod recipe;

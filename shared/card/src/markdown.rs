@@ -5,8 +5,8 @@ use crate::metadata::metadata;
 use crate::quoting::{code, yaml_block};
 use crate::reference::SCORER_KEYS;
 use crate::stages::{Chain, run_facts};
-use crate::tables;
 use crate::usage::usage;
+use crate::{provenance, tables};
 
 const LOOP_NOTE: &str = "A script under `fleetune loop` chose the data, the losses and the \
     learning rates. These are the settings of its job.";
@@ -43,14 +43,15 @@ impl ModelCard {
             parts.extend(evaluations.iter().map(|it| tables::scores(self, it)));
         }
         parts.extend(usage(self));
+        parts.extend(provenance::section(self));
         let chain = Chain::of(self);
         parts.extend(chain.paragraphs());
         parts.extend(self.recipes(&chain));
         if self.merge.len() > 1 {
             parts.extend(["## Merge".into(), yaml_block(&self.merge)]);
         }
-        if !self.inputs.is_empty() {
-            parts.extend(["## Inputs".into(), HASHES_NOTE.into(), tables::files(&self.inputs)]);
+        if let Some(files) = tables::files(&self.inputs) {
+            parts.extend(["## Inputs".into(), HASHES_NOTE.into(), files]);
         }
         parts.push(format!("Written by Fleetune {}.\n", env!("CARGO_PKG_VERSION")));
         parts.join("\n\n")

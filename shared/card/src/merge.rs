@@ -78,7 +78,7 @@ impl ModelCard {
         for Parent { role, files, .. } in parents {
             for (name, hash) in files {
                 if is_weights(&name) && card.inputs.iter().all(|known| known.hash != hash) {
-                    card.inputs.push(HashedFile { role: role.clone(), name, hash });
+                    card.inputs.push(HashedFile::new(&role, name, hash));
                 }
             }
         }

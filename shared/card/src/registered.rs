@@ -24,14 +24,17 @@ pub fn is_kept_in_version(role: InputRole, name: &str) -> bool {
 }
 
 /// Returns a card that has the hashes of no other files than the version's `own`. Its stages still
-/// link to each other.
+/// link to each other, and its data files have digests.
 #[must_use]
 pub fn without_other_hashes(mut card: ModelCard, own: &BTreeSet<BlobHash>) -> ModelCard {
     let conceal = |content: &Content| -> Content {
         let other = |hash: &BlobHash| BlobHash(blake3::derive_key("fleetune stage", &hash.0));
         content.iter().map(|hash| if own.contains(hash) { *hash } else { other(hash) }).collect()
     };
-    card.inputs.retain(|input| own.contains(&input.hash));
+    card.inputs.retain(|input| input.is_data() || own.contains(&input.hash));
+    for input in card.inputs.iter_mut().filter(|input| input.is_data()) {
+        (input.hash, input.is_digest) = (input.digest(), true);
+    }
     for link in &mut card.links {
         link.content = conceal(&link.content);
     }

@@ -1,9 +1,11 @@
 //! Cards of results that came from other results.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use fleetune_shared::inputs::name_of_python_part;
+use fleetune_shared::provenance::{ProvenanceFilter, file_digest};
 use fleetune_shared::python_part::PythonPart;
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::view::JobView;
@@ -16,6 +18,7 @@ use serde_json::{Value, json};
 use crate::ModelCard;
 use crate::card::STAGES_MAX;
 use crate::job::{JobSource, job_card};
+use crate::registered::without_other_hashes;
 
 const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
 const ADAPTER: &str = "adapter_model.safetensors";
@@ -280,4 +283,45 @@ fn a_main_score_without_a_scorer_is_inherited_until_a_stage_has_its_own() {
     assert_eq!(scored_stage(&card).unwrap().name, "geo-1");
     card.recipe.insert(key.into(), json!("exact_match"));
     assert!(scored_stage(&card).is_none());
+}
+
+#[test]
+fn a_version_names_its_data_and_parents_as_its_job_does_but_without_hashes() {
+    let first = job(1, "train", "dataset_name: old.csv", &[data("old.csv", 101)]);
+    let keys = "init_adapter: job:last\ndataset_name: [a.csv, b.csv]\neval_dataset: v.csv";
+    let held_out = fleetune_shared::DataFiles::name_of(None, 0, "v.csv");
+    let inputs = [adapter(1), data(&held_out, 104), data("0/0/a.csv", 102), data("1/0/b.csv", 103)];
+    let mut second = job(2, "train", keys, &inputs);
+    let summary = second.summary.as_mut().unwrap();
+    (summary.file_rows, summary.fleetune_version) = (vec![5, 3, 2], "1.2.3".into());
+    let card = Fleet(vec![first, second]).card(2);
+    let provenance = card.provenance();
+    let rows = Vec::from_iter(provenance.own.data.iter().map(|it| (it.name.as_str(), it.rows)));
+    assert_eq!(rows, [("v.csv", Some(2)), ("a.csv", Some(5)), ("b.csv", Some(3))]);
+    assert_eq!(provenance.own.parents, ["job:1"]);
+    assert_eq!(provenance.earlier_stages[0].fleetune_version, None);
+
+    // A later version has this card as a stage, so it passes twice.
+    let own = BTreeSet::new();
+    let public = without_other_hashes(without_other_hashes(card, &own), &own);
+    let public: ModelCard = serde_json::from_value(json!(public)).unwrap();
+    assert_eq!(public.provenance(), provenance);
+    let text = public.markdown();
+    assert_has(&text, &["- Parent: `job:1`", "Trained by Fleetune `1.2.3`", "| `a.csv` | 5 |"]);
+    let all = format!("{text} {} {}", json!(public), json!(provenance));
+    for content in 101..=105 {
+        let (hash, is_read) = (BlobHash([content; 32]), content < 105);
+        let digest = file_digest(hash).to_string();
+        assert!(!all.contains(&hash.to_string()), "{all}");
+        assert_eq!(text.contains(&digest), is_read, "{text}");
+        let filter = ProvenanceFilter { data: Some(digest), base: Some("base".into()) };
+        assert_eq!(filter.passes_model(&provenance), is_read);
+    }
+}
+
+#[test]
+fn a_merge_has_the_data_of_its_adapter_and_that_as_its_parent() {
+    let provenance = fleet().card(4).provenance();
+    assert_eq!((provenance.own.job, provenance.own.parents), (Some(4), vec!["job:3".to_owned()]));
+    assert_eq!(provenance.own.data[0].name, "rows-00000.jsonl");
 }

@@ -12,7 +12,7 @@ use crate::card::{ModelCard, STAGES_MAX};
 use crate::figures::{figure, kept};
 use crate::quoting::{code, yaml_block, yaml_line};
 use crate::reference::{Content, Link};
-use crate::tables;
+use crate::{provenance, tables};
 
 /// It is the same for a removed job and for another user's, so that it tells nothing of either.
 const MISSING: &str = "The stage that made it is missing, so the chain ends here: its job or its \
@@ -88,6 +88,7 @@ impl<'a> Chain<'a> {
             }
             // The other sections have those of the result.
             if at + 1 < self.cards.len() {
+                parts.extend(provenance::paragraphs(&provenance::run(card, &self.result.stages)));
                 parts.extend(details(card));
             }
         }
@@ -238,8 +239,6 @@ fn details(card: &ModelCard) -> Vec<String> {
         parts.push(yaml_block(&card.merge));
     }
     parts.extend(card.evaluations.iter().map(|it| tables::scores(card, it)));
-    if !card.inputs.is_empty() {
-        parts.push(tables::files(&card.inputs));
-    }
+    parts.extend(tables::files(&card.inputs));
     parts
 }

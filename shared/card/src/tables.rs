@@ -46,11 +46,13 @@ fn python_function<'a>(card: &'a ModelCard, metric: &str) -> Option<&'a str> {
     entries.find(|entry| entry["name"] == reward.unwrap_or(metric))?["python"].as_str()
 }
 
-pub(crate) fn files(inputs: &[HashedFile]) -> String {
-    let row = |HashedFile { role, name, hash }: &HashedFile| {
+/// Returns the files whose hashes a card has; `None` if there are none.
+pub(crate) fn files(inputs: &[HashedFile]) -> Option<String> {
+    let row = |HashedFile { role, name, hash, .. }: &HashedFile| {
         format!("| {} | {} | `{hash}` |", code(role), code(name))
     };
-    table("| role | file | BLAKE3 |", inputs.iter().map(row))
+    let rows = Vec::from_iter(inputs.iter().filter(|it| !it.is_digest).map(row));
+    (!rows.is_empty()).then(|| table("| role | file | BLAKE3 |", rows.into_iter()))
 }
 
 fn table(heading: &str, rows: impl Iterator<Item = String>) -> String {

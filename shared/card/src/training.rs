@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::input_names::is_image_folder_rows;
 use fleetune_shared::inputs::{InputKind, JobInputs};
 use fleetune_shared::recipe::asking::prompting_of_recipe;
-use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
+use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics, TrainSummary};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};
 use crate::recipe::{assumes_lines, public_recipe};
@@ -34,6 +34,22 @@ impl ModelCard {
         }
     }
 
+    /// Records the rows that a run with these `inputs` has counted, and the program that trained.
+    pub fn set_summary(&mut self, summary: &TrainSummary, inputs: &[Input]) {
+        self.rows = (summary.rows > 0).then_some(summary.rows);
+        self.trained_by = Some(summary.fleetune_version.clone()).filter(|it| !it.is_empty());
+        let files = in_reading_order(inputs);
+        // A run that continues one of an early release may have read only some of the files.
+        if files.len() != summary.file_rows.len() {
+            return;
+        }
+        for (file, rows) in files.iter().zip(&summary.file_rows) {
+            if let Some(line) = self.inputs.iter_mut().find(|line| **line == *file) {
+                line.rows = Some(*rows);
+            }
+        }
+    }
+
     /// Adds the scores of the weights, beside those that `steps` have from before the training.
     #[must_use]
     pub fn with_scores(mut self, scores: ResultScores, steps: &[StepMetrics]) -> Self {
@@ -59,11 +75,23 @@ impl ModelCard {
     }
 }
 
+/// Returns the lines of the files that [`TrainSummary::file_rows`] counts.
+fn in_reading_order(inputs: &[Input]) -> Vec<HashedFile> {
+    let placed = |input: &Input| match input.slot() {
+        InputSlot::Training(set) => Some((set, hashed(input)?)),
+        InputSlot::HeldOut => Some((usize::MAX, hashed(input)?)),
+        _ => None,
+    };
+    let mut files = Vec::from_iter(inputs.iter().filter_map(placed));
+    files.sort_by_key(|(set, _)| *set);
+    files.into_iter().map(|(_, file)| file).collect()
+}
+
 /// Returns the line of an input, if it has rows, weights or a part of a Python scorer.
 pub(crate) fn hashed(input: &Input) -> Option<HashedFile> {
     let kind = InputKind::of(input);
     if let InputKind::PythonPart(part) = kind {
-        return Some(HashedFile { role: "scorer".into(), name: part.place, hash: input.file.blob });
+        return Some(HashedFile::new("scorer", part.place, input.file.blob));
     }
     let name = match last_part(input.file.name.as_str()) {
         name if is_image_folder_rows(name) => "list of a folder of images",
@@ -72,12 +100,12 @@ pub(crate) fn hashed(input: &Input) -> Option<HashedFile> {
     let role = match input.slot() {
         // The rows have the hashes of their images.
         _ if kind == InputKind::ImagePack => return None,
-        InputSlot::Training(_) => "training",
-        InputSlot::HeldOut | InputSlot::Tasks => "validation",
+        InputSlot::Training(_) => HashedFile::TRAINING,
+        InputSlot::HeldOut | InputSlot::Tasks => HashedFile::VALIDATION,
         InputSlot::Model if is_weights(name) => "base",
         InputSlot::Adapter if is_weights(name) => "adapter",
         InputSlot::RewardModel(_) if is_weights(name) => "reward model",
         _ => return None,
     };
-    Some(HashedFile { role: role.into(), name: name.into(), hash: input.file.blob })
+    Some(HashedFile::new(role, name.into(), input.file.blob))
 }
