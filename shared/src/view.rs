@@ -18,6 +18,7 @@ use crate::ending::{Ending, Status};
 use crate::host_link::HostLink;
 pub use crate::job_phase::JobPhase;
 use crate::main_score::MainScore;
+use crate::provenance::ProvenanceFilter;
 use crate::result_check::ResultCheck;
 use crate::result_filter::{ResultFilter, ResultKind};
 use crate::{
@@ -646,6 +647,8 @@ pub struct JobFilter {
     pub shared: bool,
     /// Only jobs that have all these tags, and that the caller may read.
     pub tags: Vec<String>,
+    /// Only jobs of this data file and base, and that the caller may read.
+    pub made_from: ProvenanceFilter,
 }
 
 /// Page of a list of jobs, newest first.

@@ -5,7 +5,7 @@ use crate::output::{Section, json_sections as output};
 
 pub(super) const SECTIONS: &[&[Section]] = &[
     &[output::JOBS, output::DETAILS, output::ATTEMPTS, output::OOM_RETRY, output::SUMMARY],
-    &[output::FILES, output::REWARDS, output::SAMPLES],
+    &[output::FILES, output::PROVENANCE, output::REWARDS, output::SAMPLES],
     &[output::STEP, commands::LOGS, commands::EVENTS],
     &[output::EXPLANATION, commands::SUBMITTED, commands::TRAINED],
     &[commands::PLAN, commands::PLANS, commands::TRIALS],

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_card::card::wanted_files;
-use fleetune_card::job::{JobSource, job_card, scored_ancestor};
+use fleetune_card::job::{JobSource, job_card, job_provenance, scored_ancestor};
 use fleetune_card::merge::parents;
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
+use fleetune_shared::provenance::Provenance;
 use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{ArtifactFile, BlobHash, InputRole, JobId, StepMetrics};
@@ -70,6 +71,13 @@ pub(crate) async fn card_of_job(
     weights: &JobWeights,
 ) -> Result<ModelCard, Failure> {
     Box::pin(job_card(&Fleet(client), &weights.job, &weights.artifact)).await
+}
+
+pub(crate) async fn provenance_of_job(
+    client: &Client,
+    job: &JobView,
+) -> Result<Provenance, Failure> {
+    Box::pin(job_provenance(&Fleet(client), job)).await
 }
 
 /// Returns the earlier job whose scoring `job` inherits.

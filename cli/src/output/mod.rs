@@ -38,6 +38,7 @@ mod pager;
 mod phase;
 mod plans;
 mod progress;
+mod provenance;
 mod recipe;
 mod removal;
 mod samples;
@@ -108,8 +109,8 @@ pub(crate) use measure::{
     Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve, sweep_curve,
 };
 pub(crate) use models::{
-    ModelList, ModelTables, PromotionJson, RemovedVersions, disclosure, promotion_lines,
-    version_json,
+    MatchingModels, ModelDetails, ModelList, ModelTables, PromotionJson, RemovedVersions,
+    disclosure, promotion_lines, version_json,
 };
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_card::figures::figure;
 use fleetune_shared::main_score::MainScore;
+use fleetune_shared::provenance::Provenance;
 use fleetune_shared::registry::{
     Alias, GateTest, ModelLine, ModelName, ModelView, Promotion, TestScores, VersionLine,
 };
@@ -14,13 +15,14 @@ use serde_json::Value;
 
 use super::jobs::short_name;
 use super::limits::user_label;
+use super::provenance::provenance_facts;
 use super::{Section, Show, Style, Table, iso, local_time, sanitize_line, to_json};
 
 /// Returns the note on what a registration discloses. `access` is a text such as "can load this model".
 pub(crate) fn disclosure(access: &str) -> String {
     format!(
         "every user of the fleet {access}, and read its prompt format, recipe, configuration and \
-         scores; rows, sample answers, logs and secrets stay private"
+         scores, and the names and digests of its data files; rows, sample answers, logs and secrets stay private"
     )
 }
 
@@ -36,6 +38,18 @@ pub(crate) struct ModelList<'a>(pub(crate) &'a [ModelLine]);
 
 /// One model: its versions, their test scores, and the changes of its aliases.
 pub(crate) struct ModelTables<'a>(pub(crate) &'a ModelView);
+
+/// The same, with what made each version, by its number.
+pub(crate) struct ModelDetails<'a> {
+    pub(crate) view: &'a ModelView,
+    pub(crate) provenance: &'a BTreeMap<u64, Provenance>,
+}
+
+/// Models that a search has found, each with the numbers of its matching versions.
+pub(crate) struct MatchingModels<'a> {
+    pub(crate) models: &'a [ModelLine],
+    pub(crate) numbers: &'a [Vec<u64>],
+}
 
 fn or_dash(text: String) -> String {
     if text.is_empty() { "–".into() } else { text }
@@ -61,25 +75,14 @@ impl Show for ModelList<'_> {
                 model.versions.to_string().into(),
                 or_dash(short_name(&model.base_name)).into(),
                 local_time(model.updated_ms).into(),
-                joined(model.aliases.iter().map(|(alias, number)| format!("{alias}={number}")))
-                    .into(),
+                aliases_text(model).into(),
             ]);
         }
         table.text("no models; `fleetune model register JOB NAME` registers a result")
     }
 
     fn json(&self) -> Value {
-        let rows = self.0.iter().map(|it| ModelLineJson {
-            name: it.name.as_str(),
-            owner: &it.owner,
-            latest: it.latest,
-            versions: it.versions,
-            kind: it.kind,
-            base: &it.base_name,
-            aliases: &it.aliases,
-            updated: iso(it.updated_ms),
-        });
-        to_json(&Vec::from_iter(rows))
+        to_json(&Vec::from_iter(self.0.iter().map(|model| line_json(model, None))))
     }
 
     fn quiet(&self) -> String {
@@ -87,8 +90,83 @@ impl Show for ModelList<'_> {
     }
 }
 
+fn line_json<'a>(model: &'a ModelLine, matching: Option<&'a [u64]>) -> ModelLineJson<'a> {
+    ModelLineJson {
+        name: model.name.as_str(),
+        owner: &model.owner,
+        latest: model.latest,
+        versions: model.versions,
+        kind: model.kind,
+        base: &model.base_name,
+        aliases: &model.aliases,
+        updated: iso(model.updated_ms),
+        matching,
+    }
+}
+
+impl Show for MatchingModels<'_> {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["name", "?owner", "matching versions", "aliases"]);
+        for (model, numbers) in self.models.iter().zip(self.numbers) {
+            table.row([
+                model.name.as_str().into(),
+                user_label(&model.owner).into(),
+                joined(numbers.iter().map(ToString::to_string)).into(),
+                aliases_text(model).into(),
+            ]);
+        }
+        table.text("nothing matches the filters")
+    }
+
+    fn json(&self) -> Value {
+        let found = self.models.iter().zip(self.numbers);
+        to_json(&Vec::from_iter(found.map(|(model, it)| line_json(model, Some(it.as_slice())))))
+    }
+
+    fn quiet(&self) -> String {
+        ModelList(self.models).quiet()
+    }
+}
+
+fn aliases_text(model: &ModelLine) -> String {
+    joined(model.aliases.iter().map(|(alias, number)| format!("{alias}={number}")))
+}
+
+impl Show for ModelDetails<'_> {
+    /// Has the provenance of the first version, and of those with an alias.
+    fn table(&self, style: Style) -> String {
+        let mut parts = vec![ModelTables(self.view).table(style)];
+        for (at, version) in self.view.versions.iter().enumerate() {
+            let is_shown = at == 0 || !version.aliases.is_empty();
+            let provenance = self.provenance.get(&version.number).filter(|_| is_shown);
+            let mut lines = Vec::new();
+            for (mut name, text) in provenance.into_iter().flat_map(provenance_facts) {
+                for line in text.lines() {
+                    lines.push(format!("  {:<11} {line}", std::mem::take(&mut name)));
+                }
+            }
+            if !lines.is_empty() {
+                parts.push(format!("version {}\n{}", version.number, lines.join("\n")));
+            }
+        }
+        parts.join("\n\n")
+    }
+
+    fn json(&self) -> Value {
+        ModelTables(self.view).json_with(self.provenance)
+    }
+
+    fn quiet(&self) -> String {
+        ModelTables(self.view).quiet()
+    }
+}
+
 impl ModelTables<'_> {
     pub(crate) fn to_json(&self) -> Value {
+        self.json_with(&BTreeMap::new())
+    }
+
+    fn json_with(&self, provenance: &BTreeMap<u64, Provenance>) -> Value {
         let ModelView { name, owner, aliases, versions, history, .. } = self.0;
         let moves = history.iter().map(|it| MoveJson {
             alias: it.alias.as_str(),
@@ -98,7 +176,8 @@ impl ModelTables<'_> {
             time: iso(it.at_ms),
             tests: &it.tests,
         });
-        let versions = versions.iter().map(|it| version_json(name, it)).collect();
+        let versions =
+            versions.iter().map(|it| version_with(name, it, provenance.get(&it.number))).collect();
         to_json(&ModelJson {
             name: name.as_str(),
             owner,
@@ -210,6 +289,10 @@ impl Show for ModelTables<'_> {
 
 /// Returns the JSON of a version of the model `name`.
 pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
+    version_with(name, it, None)
+}
+
+fn version_with(name: &ModelName, it: &VersionLine, provenance: Option<&Provenance>) -> Value {
     let tests = it.tests.iter().map(|test| TestJson {
         job: test.evaluation,
         data: &test.rows_name,
@@ -237,6 +320,7 @@ pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
         validation: &it.validation,
         main_score: it.main.as_ref(),
         warnings: &it.warnings,
+        provenance,
         tests: tests.collect(),
     })
 }
@@ -267,6 +351,9 @@ struct ModelLineJson<'a> {
     aliases: &'a BTreeMap<Alias, u64>,
     /// Time of the last registration or change of an alias.
     updated: String,
+    /// Numbers of the versions that `--data` and `--base` have found, only with these flags.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matching: Option<&'a [u64]>,
 }
 
 /// `model show` and `model alias` print this object.
@@ -333,6 +420,9 @@ struct VersionJson<'a> {
     /// Faults that [the check of the result](evaluation.md#the-check-of-a-result) found in the
     /// training.
     warnings: &'a [String],
+    /// [What made the version](#provenance), only in `model show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provenance: Option<&'a Provenance>,
     tests: Vec<TestJson<'a>>,
 }
 

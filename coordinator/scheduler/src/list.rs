@@ -1,5 +1,6 @@
 //! Paged lists of jobs. The cost of a page depends on its length, not on the number of jobs.
-//! A filter by sweep, name or tag visits the jobs that have it, and a condition on results all results.
+//! A filter by sweep, name or tag visits the jobs that have it, a condition on results all results,
+//! and one on data or base all jobs.
 //!
 //! The last steps of running jobs are not replicated: the caller adds them.
 
@@ -21,7 +22,7 @@ const PAGE_JOBS_MAX: usize = 2_000;
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Returns one page of the jobs that pass a filter, newest first.
-/// Tags are private, so they match only jobs that the reader `can_read`.
+/// Tags, data and bases are private, so they match only jobs that the reader `can_read`.
 #[must_use]
 pub fn page(
     state: &State,
@@ -123,6 +124,7 @@ fn matching(
             && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
             && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
             && (filter.tags.is_empty() || (job.annotation.has_tags(&filter.tags) && can_read(job)))
+            && (filter.made_from.is_empty() || (can_read(job) && is_made_from(job, filter)))
             && !(is_by_owner && job.spec.kind().serves())
     };
     let passing = |id: &JobId| state.job(*id).is_some_and(passes);
@@ -132,6 +134,12 @@ fn matching(
         (None, Some(name)) => vec![state.lists().named(name).filter(passing).collect()],
         (None, None) if !filter.tags.is_empty() => {
             vec![state.lists().tagged(&filter.tags[0]).into_iter().filter(passing).collect()]
+        }
+        (None, None) if !filter.made_from.is_empty() => {
+            let passing_in = |phase: JobPhase| -> OrdSet<JobId> {
+                state.listed_in(phase).into_iter().filter(passing).collect()
+            };
+            phases().map(passing_in).collect()
         }
         (None, None) if filter.results && (filter.shared || !filter.wanted.is_empty()) => {
             vec![state.results().into_iter().filter(passing).collect()]
@@ -151,6 +159,11 @@ fn matching(
             .map(|phase| if filter.results { state.results() } else { state.listed_in(phase) })
             .collect(),
     }
+}
+
+fn is_made_from(job: &Job, filter: &JobFilter) -> bool {
+    let model = job.spec.common().recipe().map(|recipe| recipe.model.as_str());
+    filter.made_from.passes_job(model, job.spec.inputs())
 }
 
 /// Returns whether a job has a stored result that a filter of results lists.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::job::{EvalSpec, EvalTower};
 use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::provenance::ProvenanceFilter;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
@@ -150,6 +151,8 @@ fn job() -> JobView {
             eval_loss_last: Some(1.5),
             best: Some(BestEvaluation { step: 9, metric: "eval_loss".into(), value: 1.25 }),
             merge_logit_difference: Some(1e-6),
+            file_rows: vec![3, 0],
+            fleetune_version: "1.2.3".into(),
             measured_batch: Some(MeasuredBatch { rows: 4, tokens: 400, estimate: estimate() }),
             ..TrainSummary::default()
         }),
@@ -330,6 +333,7 @@ fn views_survive_the_wire() {
         wanted: ResultFilter { kinds: vec![ResultKind::Rows], since_ms: Some(1), before_ms: None },
         shared: true,
         tags: vec!["v2".into()],
+        made_from: ProvenanceFilter { data: Some("ab".into()), base: Some("a/m".into()) },
     };
     assert_eq!(replied(&filter), filter);
     let history = HistoryView {

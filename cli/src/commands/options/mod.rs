@@ -10,6 +10,7 @@ pub(super) mod method;
 pub(super) mod model;
 pub(super) mod overwrite;
 pub(super) mod prompt;
+pub(super) mod provenance;
 pub(super) mod storage;
 pub(super) mod text_file;
 pub(super) mod timeout;

@@ -25,7 +25,8 @@ use crate::recipe::{result_in, version_in};
 ///
 /// It also has the prompt format, a command and Python code that load the result, the recipe with
 /// the commits of base and datasets, BLAKE3 hashes of data files and local weights as `b3sum`
-/// prints them, and the version of the Fleetune that wrote the card, which need not be the agent's.
+/// prints them, the digest and rows of each data file, the parent, and the version of the Fleetune
+/// that trained.
 ///
 /// A result that came from others lists up to 32 earlier stages with their data and scores, and has
 /// their recipes as one pipeline. Stages are found by the hashes of their results, or by the cards

@@ -6,12 +6,14 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_shared::AgentName;
+use fleetune_shared::provenance::ProvenanceFilter;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::view_query::Importances;
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::length::Length;
+use crate::commands::options::provenance::MadeFrom;
 use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
@@ -50,6 +52,11 @@ pub(crate) struct Jobs {
     #[arg(long = "tag", alias = "tags", value_name = "TAG")]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
     tags: Vec<String>,
+    #[command(flatten)]
+    made_from: MadeFrom,
+    // Its filter, so that `--watch` hashes the file once.
+    #[arg(skip)]
+    provenance: ProvenanceFilter,
     /// Show the list again after every change, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
@@ -123,6 +130,7 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        self.provenance = self.made_from.filter()?;
         let client = context.client()?;
         let user = self.owner.name(&client).await?;
         if let Some(name) = &self.sweep {
@@ -174,6 +182,7 @@ impl Jobs {
             || self.name.is_some()
             || !self.local_filter().is_empty()
             || !self.tags.is_empty()
+            || !self.provenance.is_empty()
             || !self.phase.is_empty()
     }
 
@@ -217,6 +226,7 @@ impl Jobs {
             sweep: self.sweep.clone(),
             name: self.name.clone(),
             tags: self.tags.clone(),
+            made_from: self.provenance.clone(),
             ..JobFilter::default()
         };
         if self.length.all || self.is_selection() {

@@ -7,6 +7,7 @@ use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::main_score::MainScore;
+use fleetune_shared::provenance::Provenance;
 use fleetune_shared::shared_tokens::SHARED_TOKENS_TOTAL;
 use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::view::{JobPhase, JobRetention, JobSummary, JobView};
@@ -20,6 +21,7 @@ use super::fact::{Fact, detail, fact};
 use super::{JobHistory, brief, json, memory};
 use crate::output::job_ending::stop_fact;
 use crate::output::phase::word_colour;
+use crate::output::provenance::{PARENT, provenance_facts};
 use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, attempts_may_overlap, history, job_line, jobs, local_time,
@@ -35,6 +37,7 @@ pub(crate) struct JobCard<'a> {
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
     pub(crate) evaluates: Option<Evaluated>,
+    pub(crate) provenance: Option<Provenance>,
     /// Named checkpoints of a loop.
     pub(crate) saves: Option<Vec<SavedCheckpoint>>,
     /// Refusals of the sandbox to its Python files.
@@ -55,6 +58,7 @@ impl<'a> JobCard<'a> {
             losses,
             history: None,
             evaluates: None,
+            provenance: None,
             saves: None,
             sandbox_warnings: Vec::new(),
             chart: Vec::new(),
@@ -407,6 +411,8 @@ impl<'a> JobCard<'a> {
         }
         facts.extend(self.sandbox_warnings.iter().map(|it| fact("warning", sanitize_line(it))));
         facts.extend(self.job.summary.iter().flat_map(|summary| self.totals(summary)));
+        let made_from = self.provenance.iter().flat_map(provenance_facts);
+        facts.extend(made_from.map(|(name, text)| fact(name, text).brief_if(name == PARENT)));
         facts.extend(self.costs());
         facts.extend(self.files());
         facts
@@ -477,6 +483,7 @@ impl Show for JobCard<'_> {
         to_json(&json::CardJson {
             job,
             evaluates: self.evaluates.as_ref(),
+            provenance: self.provenance.as_ref(),
             saves: self.saves.as_deref(),
             sandbox_warnings: Some(&self.sandbox_warnings).filter(|it| !it.is_empty()),
             losses: self.losses,

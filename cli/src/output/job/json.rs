@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::provenance::Provenance;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{
@@ -132,6 +133,10 @@ pub(super) struct CardJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Value")]
     pub(super) evaluates: Option<&'a Evaluated>,
+    /// [What the result is made from](#provenance), only in `job show` of a job that makes weights
+    /// or rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) provenance: Option<&'a Provenance>,
     /// The named checkpoints of a loop, each with `path`, `artifact`, `saved_ms` and `ttl_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Value")]

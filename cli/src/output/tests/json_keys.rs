@@ -98,6 +98,7 @@ fn jobs() {
     ended.check = from_value(json!({"notes": ["too few rows"]})).unwrap();
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
+    card.provenance = Some(fleetune_card::ModelCard::default().provenance());
     card.saves = Some(Vec::new());
     card.sandbox_warnings = vec!["a.py: the sandbox refused a network socket".into()];
     let mut steps = rewards::steps();

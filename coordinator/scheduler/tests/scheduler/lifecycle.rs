@@ -11,6 +11,7 @@ use crate::scenario::{
 use fleetune_scheduler::list;
 use fleetune_scheduler::state::{Command, Effect, Refusal, Reply, Report, StopReason, Submitted};
 use fleetune_scheduler::view;
+use fleetune_shared::provenance::{ProvenanceFilter, file_digest};
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, Verdict};
 use fleetune_shared::{
@@ -560,6 +561,29 @@ fn jobs_are_listed_page_by_page_newest_first() {
     assert!(page.jobs[0].artifact.is_some() && page.jobs[0].lineage.is_some());
     let none = JobFilter { sweep: Some("others".into()), ..succeeded };
     assert_eq!(list::page(&fleet.state, &fleet.liveness, &none, &|_| true), JobPage::default());
+}
+
+#[test]
+fn only_readable_jobs_are_found_by_their_data_and_base() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    for (user, name, byte) in [("ann", "a", 1), ("ann", "b", 1), ("ann", "a", 2), ("bob", "a", 1)] {
+        let name = FileName::try_from(format!("{name}.csv")).unwrap();
+        let file = ArtifactFile { name, blob: BlobHash([byte; 32]), bytes: ByteSize(1) };
+        let inputs = vec![Input { role: InputRole::Data, file }];
+        fleet.submit(JobSpec { user: user.into(), inputs, ..needs(1.0) });
+    }
+    let found = |byte: Option<u8>, base: Option<&str>| {
+        let data = byte.map(|byte| file_digest(BlobHash([byte; 32])).short());
+        let made_from = ProvenanceFilter { data, base: base.map(String::from) };
+        let filter = JobFilter { made_from, ..JobFilter::default() };
+        let page =
+            list::page(&fleet.state, &fleet.liveness, &filter, &|job| job.spec.user == "ann");
+        assert_eq!(page.total, page.jobs.len() as u64);
+        Vec::from_iter(page.jobs.iter().map(|job| job.id.0))
+    };
+    assert_eq!(found(Some(1), None), [2, 1]);
+    assert_eq!(found(None, Some("m")), [3, 2, 1]);
+    assert!(found(Some(1), Some("other")).is_empty() && found(Some(3), None).is_empty());
 }
 
 #[test]

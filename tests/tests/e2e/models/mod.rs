@@ -54,8 +54,17 @@ fn a_version_keeps_its_files_until_it_is_removed() {
     ann.json("submit ship.json --wait");
     ann.json("adapters pull 1 --out of-job");
     assert_eq!(ann.json("model register 1 tone")["reference"], "model:tone@1");
+    let provenance = ann.json("job show 1")["provenance"].clone();
+    assert_eq!(provenance["fleetune_version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!([&provenance["data"][0]["rows"], &provenance["data"][1]["rows"]], [1, 1]);
+    fs::copy(ann.path("ship.jsonl"), ann.path("renamed.jsonl")).unwrap();
+    assert_eq!(ann.json("job list --data renamed.jsonl")[0]["id"], 1);
+    assert_eq!(ann.json("job list --data ship.json"), json!([]));
     ann.json("job remove 1");
     lab.admin.json("coordinator gc");
+    assert_eq!(ann.json("model show tone")["versions"][0]["provenance"], provenance);
+    assert_eq!(ann.json("model list --data renamed.jsonl")[0]["matching"], json!([1]));
+    assert_eq!(ann.json("model list --base lab/other"), json!([]));
 
     ann.json("adapters pull model:tone --out of-version");
     let [of_job, of_version] = ["of-job", "of-version"].map(|it| hashes_in(&ann.path(it)));

@@ -9,6 +9,7 @@ use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, evaluated, listed_job, sandbox_warnings};
+use crate::model_card::provenance_of_job;
 use crate::output::{JobCard, JobHistory, Mode, Show as _};
 use crate::tui;
 
@@ -17,8 +18,8 @@ use crate::tui;
 /// The scores are those of the weights in the result, or of the last evaluation if there is no result.
 ///
 /// With --verbose or in a pipe, it also has the curve of the job's main score, all sample
-/// completions, the memory and the attempts. With `load_best_model_at_end`, the last evaluation is
-/// then listed as `last measured`.
+/// completions, the digests of the data files, the memory and the attempts. With
+/// `load_best_model_at_end`, the last evaluation is then listed as `last measured`.
 #[derive(Debug, Args)]
 pub(crate) struct Show {
     #[command(flatten)]
@@ -54,6 +55,9 @@ impl Show {
             match evaluated(&client, &job).await {
                 Ok(found) => card.evaluates = found,
                 Err(error) => output.note(&format!("cannot tell what job {id} evaluates: {error}")),
+            }
+            if job.kind().makes_weights() || job.kind().makes_rows() {
+                card.provenance = Some(provenance_of_job(&client, &job).await?);
             }
             if (job.phase == JobPhase::Running || job.kind().serves())
                 && let Some(listed) = listed_job(&client, id).await?
