@@ -115,6 +115,14 @@ impl JobEvaluation {
         self.hashes(is_of_rows).into_iter().chain(self.trained_rows).collect()
     }
 
+    /// Returns them without a record of rows that are left out. The record that all rows were trained on stays,
+    /// since such scores are no test.
+    #[must_use]
+    pub fn given_row_hashes(&self) -> Vec<BlobHash> {
+        let of_all = self.trained_rows.filter(|record| !TrainedRows::leaves_out(*record));
+        self.hashes(is_of_rows).into_iter().chain(of_all).collect()
+    }
+
     /// Returns a value that is equal if the same trained rows of a file are left out; `None` if none is.
     #[must_use]
     pub fn left_out_rows(&self) -> Option<BlobHash> {
@@ -369,6 +377,16 @@ mod tests {
             evaluation.read(&input.file, text.as_bytes());
         }
         evaluation
+    }
+
+    #[test]
+    fn the_given_rows_ignore_those_that_are_left_out() {
+        let given = |record: TrainedRows| {
+            let trained_rows = Some(BlobHash(blake3::hash(record.record().as_bytes()).into()));
+            JobEvaluation { trained_rows, ..read(None) }.given_row_hashes()
+        };
+        assert_eq!(given(TrainedRows::at(0..1)), read(None).given_row_hashes());
+        assert_ne!(given(TrainedRows::All), read(None).given_row_hashes());
     }
 
     #[test]

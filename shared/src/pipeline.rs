@@ -4,7 +4,7 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
 use crate::model_names::{Alias, ModelName};
-use crate::promotion::GateDemand;
+use crate::promotion::{GateDemand, ScoreGoal};
 use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
@@ -143,7 +143,7 @@ pub struct StageGate {
 }
 
 /// Stages that evaluate both versions on one file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GateStages {
     /// Condition on that file.
@@ -152,6 +152,9 @@ pub struct GateStages {
     pub candidate: u32,
     /// Index of the stage that evaluates the version with the alias.
     pub incumbent: u32,
+    /// Direction of a score, by the recipe that the scorers come from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<ScoreGoal>,
 }
 
 /// Phase of a pipeline.

@@ -13,7 +13,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::JobId;
+use crate::main_score::MainScore;
 use crate::model_names::Alias;
+use crate::recipe::SweepGoal;
 
 /// Most files on which one promotion is tested.
 pub const GATE_TESTS_MAX: usize = 8;
@@ -30,8 +32,18 @@ pub enum GateDemand {
     NotKnownWorse,
 }
 
+/// Direction in which one score improves. A file of answers does not say that, but a recipe can.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScoreGoal {
+    /// The score.
+    pub score: MainScore,
+    /// Its direction.
+    pub direction: SweepGoal,
+}
+
 /// Evaluation jobs of both versions on one file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GateJobs {
     /// Condition on that file.
@@ -40,6 +52,9 @@ pub struct GateJobs {
     pub candidate: JobId,
     /// Evaluation of the incumbent.
     pub incumbent: JobId,
+    /// Direction of a score, by the recipe that the scorers come from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<ScoreGoal>,
 }
 
 /// Finding of a gate on one file. Every user of the fleet may read it.
@@ -67,12 +82,15 @@ pub struct GateTest {
 pub struct ScoreChange {
     /// Name of the score.
     pub score: String,
-    /// Its value for the incumbent.
+    /// `maximize` if higher values count as better, and else `minimize`.
+    #[schemars(with = "String")]
+    pub direction: SweepGoal,
+    /// Its value for the incumbent, on the rows that are scored for both. Without stored answers, each
+    /// version has the value of all its rows.
     pub before: f64,
-    /// Its value for the candidate.
+    /// The same for the candidate.
     pub after: f64,
-    /// Improvement on the rows that are scored for both. It is negative for a loss, whichever end
-    /// of the scale is the better one.
+    /// Improvement on those rows. It is negative for a loss, whichever end of the scale is the better one.
     pub gain: f64,
     /// Number of those rows.
     pub rows: u64,
@@ -174,7 +192,7 @@ impl Promotion {
 impl fmt::Display for GateTest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let data = &self.data;
-        let Some(ScoreChange { score, before, after, gain, rows, p_value }) = &self.change else {
+        let Some(ScoreChange { score, direction, before, after, gain, rows, p_value }) = &self.change else {
             let why = self.obstacle.as_deref().unwrap_or_default();
             return write!(f, "not comparable on {data}: {why}");
         };
@@ -190,6 +208,8 @@ impl fmt::Display for GateTest {
             Some(p) => format!("p = {p:.3}"),
             None => "no stored answers to test".into(),
         };
-        write!(f, "{verdict} on {data}: {score} {before:.4} to {after:.4} ({rows} rows, {chance})")
+        let end = if *direction == SweepGoal::Maximize { "higher" } else { "lower" };
+        write!(f, "{verdict} on {data}: {score} {before:.4} to {after:.4} ")?;
+        write!(f, "({end} is better, {rows} rows, {chance})")
     }
 }

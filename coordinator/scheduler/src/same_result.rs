@@ -4,9 +4,9 @@
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
-use fleetune_shared::registry::{WeightsKey, with_weights_of};
+use fleetune_shared::registry::{ModelVersion, WeightsKey, as_test_of_origin};
 use fleetune_shared::score_rules::may_be_outdated;
-use fleetune_shared::{EvalSpec, FailureKind, Input, InputSlot, JobSpec, Work};
+use fleetune_shared::{FailureKind, Input, InputSlot, JobSpec, Work};
 use serde_json::Value;
 
 use crate::state::{Job, Phase};
@@ -96,19 +96,15 @@ pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
     }
 }
 
-/// Does the same for the evaluation `spec` of a registered version, and a `job` that has evaluated the result
-/// which became that version.
-pub(crate) fn tests_origin_of(job: &Job, spec: &JobSpec) -> bool {
-    let weights = WeightsKey::of_inputs;
-    if !job.spec.kind().makes_scores() || weights(job.spec.inputs()) != weights(&spec.inputs) {
+/// Does the same for the evaluation `spec` of a `version`, and a `job` that has evaluated the result which
+/// became that version.
+pub(crate) fn tests_origin_of(job: &Job, spec: &JobSpec, version: &ModelVersion) -> bool {
+    let inputs = job.spec.inputs();
+    if !job.spec.kind().makes_scores() || !version.weights.has_key(&WeightsKey::of_inputs(inputs)) {
         return false;
     }
-    let (Work::Eval(done), Work::Eval(wanted)) = (job.spec.to_spec().work, &spec.work) else {
-        return false;
-    };
-    let work = Work::Eval(EvalSpec { result_of: done.result_of, ..*wanted });
-    let inputs = with_weights_of(&spec.inputs, job.spec.inputs());
-    done.result_of.is_some() && does_work_of(job, &JobSpec { work, inputs, ..spec.clone() })
+    let Work::Eval(done) = job.spec.to_spec().work else { return false };
+    as_test_of_origin((spec, &version.prompts), (&done, inputs)).is_some_and(|it| does_work_of(job, &it))
 }
 
 /// Returns whether a job has failed by its input or its memory, so that its checkpoint would lead to the same failure.

@@ -433,6 +433,7 @@ The body has these keys:
 - `tests`: for each file, a `demand`, which is `better` or `no_worse`, and the numbers of two finished
     evaluation jobs: `candidate` and `incumbent`.
     The `tests` of a version name its jobs.
+    An optional `goal` has the name of a `score` and its `direction`, which is `minimize` or `maximize`.
 
 The reply is [the promotion](json.md#a-promotion), also if its `outcome` is `rejected`.",
         },

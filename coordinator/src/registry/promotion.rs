@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_scheduler::compare::comparable::EvaluationJob;
 use fleetune_scheduler::registry::evaluations::is_test_of;
-use fleetune_scheduler::registry::gate::{Tested, kept_test, paired_test};
+use fleetune_scheduler::registry::gate::{Criterion, Tested, kept_test, paired_test};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::{Command, Refusal};
@@ -82,18 +82,18 @@ pub(super) async fn gated(
     let Some(incumbent) = incumbent else {
         return Ok(GateDecision { alias, from, tests: Vec::new() });
     };
-    let (version, candidate) = (candidate.clone(), candidate.clone());
+    let version = candidate.clone();
     let read = move |views: &Views<'_>| -> Result<Vec<_>, Error> {
         let of_pair = |pair: &GateJobs| -> Result<_, Error> {
             let new = evaluation_of(views, pair.candidate, (&version, "candidate"))?;
             let old = evaluation_of(views, pair.incumbent, (&incumbent, "incumbent"))?;
-            Ok((pair.demand, new, old))
+            Ok((pair.demand, Criterion::of(pair.goal.clone(), [&version, &incumbent]), [new, old]))
         };
         pairs.iter().map(of_pair).collect()
     };
     let jobs = views::read_again(coordinator, caller, read).await??;
     let tests: Vec<GateTest> = with_answers(coordinator, move |files| {
-        jobs.iter().map(|(demand, new, old)| test(files, *demand, &candidate, [new, old])).collect()
+        jobs.iter().map(|(demand, criterion, pair)| test(files, *demand, criterion, pair.each_ref())).collect()
     })
     .await?;
     Ok(GateDecision { alias, from, tests })
@@ -113,19 +113,19 @@ pub(super) async fn by_stored_tests(
         let equal = model.equal_version(&candidate.weights, u64::MAX);
         let kept = equal.and_then(|it| model.version(it)).map_or(&[][..], |it| &it.tests[..]);
         let own = TestScores::kept(kept, candidate.tests.clone());
-        Some((from, [own, model.version(from)?.tests.clone()]))
+        let incumbent = model.version(from)?;
+        Some((from, Criterion::of(None, [candidate, incumbent]), [own, incumbent.tests.clone()]))
     });
-    let Some((from, scores)) = known else {
+    let Some((from, criterion, scores)) = known else {
         return Ok(GateDecision { alias, from: None, tests: Vec::new() });
     };
     let read = move |views: &Views<'_>| scores.map(|all| with_jobs(views, all));
     let [news, olds] = views::read_again(coordinator, caller, read).await?;
-    let candidate = candidate.clone();
     let mut tests = with_answers(coordinator, move |files| {
         let mut found: Vec<GateTest> = Vec::new();
         for new in &news {
             for old in &olds {
-                found.extend(stored_test(files, &candidate, [new, old])?);
+                found.extend(stored_test(files, &criterion, [new, old])?);
             }
         }
         Ok(found)
@@ -157,24 +157,35 @@ fn with_jobs(views: &Views<'_>, all: Vec<TestScores>) -> Vec<StoredTest> {
 /// Compares two stored tests by their answers, or else by their scores; `None` if they are not comparable.
 fn stored_test(
     files: &AnswerFiles,
-    candidate: &ModelVersion,
+    criterion: &Criterion,
     [new, old]: [&StoredTest; 2],
 ) -> Result<Option<GateTest>, Error> {
     if let (Some(own), Some(other)) = (&new.1, &old.1)
         && own.evaluation.has_rows_of(&other.evaluation)
     {
-        let paired = test(files, GateDemand::NotKnownWorse, candidate, [own, other])?;
-        if paired.change.is_some() {
+        let paired = test(files, GateDemand::NotKnownWorse, criterion, [own, other]);
+        if let Some(paired) = if_tested(paired, [own.job.id, other.job.id])? {
             return Ok(Some(paired));
         }
     }
-    Ok(kept_test(candidate, [&new.0, &old.0]))
+    Ok(kept_test(criterion, [&new.0, &old.0]))
+}
+
+/// Returns the test of the answers of two `jobs`; `None` if they cannot be tested, now or later.
+fn if_tested(found: Result<GateTest, Error>, jobs: [JobId; 2]) -> Result<Option<GateTest>, Error> {
+    match found {
+        Err(error) if !error.is_retryable() => {
+            tracing::warn!(%error, ?jobs, "stored answers are unreadable, so only their scores are compared");
+            Ok(None)
+        }
+        found => Ok(Some(found?).filter(|it| it.change.is_some())),
+    }
 }
 
 fn test(
     files: &AnswerFiles,
     demand: GateDemand,
-    candidate: &ModelVersion,
+    criterion: &Criterion,
     [new, old]: [&EvaluationJob; 2],
 ) -> Result<GateTest, Error> {
     let answers_of = |it: &EvaluationJob| {
@@ -184,7 +195,7 @@ fn test(
     let (of_new, of_old) = (answers_of(new)?, answers_of(old)?);
     let new = Tested { job: new, answers: of_new.as_deref() };
     let old = Tested { job: old, answers: of_old.as_deref() };
-    Ok(paired_test(demand, candidate, [new, old]))
+    Ok(paired_test(demand, criterion, [new, old]))
 }
 
 /// Returns the job `id`, if it is a stored evaluation of a version that the caller may read. `role` names
@@ -209,4 +220,20 @@ fn evaluation_of(
     }
     let view = views.job(id).ok_or(Refusal::UnknownJob(id))?;
     Ok(with_settings(&views.coordinator.blobs, &mut Contents::new(), view))
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_blobs::BlobError;
+    use fleetune_shared::BlobHash;
+
+    use super::*;
+
+    #[test]
+    fn lost_answers_give_way_to_the_kept_scores_unless_a_retry_may_read_them() {
+        let after = |error| if_tested(Err(error), [JobId(1), JobId(2)]);
+        assert!(matches!(after(BlobError::Missing(BlobHash([1; 32])).into()), Ok(None)));
+        assert!(matches!(after(Error::Invalid("no JSON".into())), Ok(None)));
+        assert!(matches!(after(Error::Unavailable("no member".into())), Err(Error::Unavailable(_))));
+    }
 }

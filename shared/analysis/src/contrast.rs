@@ -69,6 +69,16 @@ impl Contrast {
         Some(Self::of(&Score::named(own, name).ok()?, &Score::named(other, name).ok()?, true))
     }
 
+    /// Returns the two values of the score `name` on the rows that are scored for both; `None` if there are
+    /// none, or if different scorers have that name.
+    pub fn paired_values(own: &Answers, other: &Answers, name: &str) -> Option<[f64; 2]> {
+        let (own, other) = (Score::named(own, name).ok()?, Score::named(other, name).ok()?);
+        let is_scored = |(row, partner): &(&Row, &Row)| own.value_of(row).is_some() && other.value_of(partner).is_some();
+        let pairs: (Vec<&Row>, Vec<&Row>) = own.answers.pairs(other.answers).filter(is_scored).unzip();
+        let terms = Score::terms(&[(&own, &pairs.0), (&other, &pairs.1)])?;
+        (!pairs.0.is_empty()).then(|| terms.halves())
+    }
+
     fn of(own: &Score<'_>, other: &Score<'_>, pairs_common_rows: bool) -> Self {
         let first = own.estimate();
         let second = other.estimate();

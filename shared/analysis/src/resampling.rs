@@ -134,6 +134,12 @@ impl Terms {
         Some((values[tail - 1], values[RESAMPLES - tail]))
     }
 
+    /// Returns the scores of the first and of the second half of the rows.
+    pub(crate) fn halves(&self) -> [f64; 2] {
+        let half = self.rows() / 2;
+        [0..half, half..2 * half].map(|rows| self.value(self.sums(rows).into_iter()))
+    }
+
     /// Returns the score of the first half of the rows less that of the second, whose rows pair
     /// with them in order, and the two-sided p-value of that difference. `prompts` divides a half.
     pub(crate) fn permutation_test(&self, prompts: &Prompts) -> (f64, f64) {

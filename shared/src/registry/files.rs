@@ -24,16 +24,8 @@ pub fn is_tensor_file(name: &str) -> bool {
     matches!(name.rsplit('.').next(), Some("safetensors" | "gguf"))
 }
 
-fn is_of_weights(input: &Input) -> bool {
+pub(super) fn is_of_weights(input: &Input) -> bool {
     matches!(input.role, InputRole::Model | InputRole::Adapter)
-}
-
-/// Returns the `inputs` of a job with the model and the adapter of an `other` one. A version has the
-/// tensors of its job, but not all its other files, so only then are their evaluations equal.
-#[must_use]
-pub fn with_weights_of(inputs: &[Input], other: &[Input]) -> Vec<Input> {
-    let weights = other.iter().filter(|it| is_of_weights(it));
-    weights.chain(inputs.iter().filter(|it| !is_of_weights(it))).cloned().collect()
 }
 
 /// Hashes of the tensors of a model and of its adapter, sorted. Equal keys mean equal weights.

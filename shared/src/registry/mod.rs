@@ -7,6 +7,7 @@
 //! The meanings are those of MLflow's registry. `docs/train/models.md` is the guide.
 
 mod files;
+mod origin_test;
 mod reference;
 mod requests;
 mod scores;
@@ -18,9 +19,10 @@ pub use crate::model_names::{
 };
 pub use crate::promotion::{
     GATE_TESTS_MAX, GateDecision, GateDemand, GateJobs, GateTest, Promotion, PromotionOutcome,
-    ScoreChange,
+    ScoreChange, ScoreGoal,
 };
-pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file, with_weights_of};
+pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
+pub use origin_test::as_test_of_origin;
 pub use reference::{ModelRef, VersionChoice, VersionId, names_stored_weights, weight_names};
 pub use requests::{
     AliasRequest, PromoteRequest, RegisterReply, RegisterRequest, RemoveModelReply,

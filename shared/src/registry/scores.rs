@@ -40,6 +40,9 @@ pub struct TestScores {
     /// Clause about rows that a setting has spoiled. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<String>,
+    /// Digest of the rows before the trained ones were left out, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    given_rows: Option<String>,
     /// Conditions of each score, with digests in place of texts and hashes.
     conditions: BTreeMap<String, Vec<(Aspect, Condition)>>,
 }
@@ -71,6 +74,7 @@ impl TestScores {
             base_values,
             main: job.main_score.clone(),
             mark: job.score_mark.clone(),
+            given_rows: Some(digest(&json!(evaluation.given_row_hashes()))),
         })
     }
 
@@ -78,6 +82,15 @@ impl TestScores {
     #[must_use]
     pub fn conditions(&self, score: &str) -> Conditions {
         self.conditions.get(score).into_iter().flatten().cloned().collect()
+    }
+
+    /// Returns whether both were given the same rows, and have measured a score alike. Each may have left out
+    /// other trained rows.
+    #[must_use]
+    pub fn is_measured_like(&self, other: &Self, score: &str) -> bool {
+        let has_rows = self.given_rows.is_some() && self.given_rows == other.given_rows;
+        let found = differences(&[&self.conditions(score), &other.conditions(score)]);
+        found.iter().all(|it| has_rows && it.aspect == Aspect::Rows)
     }
 
     /// Returns the scores with the main one first.
@@ -132,10 +145,13 @@ fn public_value(value: Value) -> Value {
     if JobEvaluation::shown(&value).is_some() {
         return value;
     }
-    let hash = blake3::hash(value.to_string().as_bytes()).to_hex();
-    let digest = &hash[..DIGEST_DIGITS];
+    let digest = digest(&value);
     // `differences` is less sure about objects.
     if value.is_object() { json!({"digest": digest}) } else { digest.into() }
+}
+
+fn digest(value: &Value) -> String {
+    blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned()
 }
 
 #[cfg(test)]
@@ -160,6 +176,7 @@ mod tests {
             base_values: BTreeMap::new(),
             main: None,
             mark: None,
+            given_rows: None,
             conditions: names.iter().map(of_score).collect(),
         }
     }

@@ -3,7 +3,9 @@
 use std::ops::ControlFlow;
 
 use fleetune_analysis::score::Score;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
+use fleetune_shared::registry::ScoreGoal;
 use fleetune_shared::{JobId, Recipe, Work};
 
 /// Directions of the scores of a model's answers. By default, each follows from its name.
@@ -43,6 +45,15 @@ impl Directions {
         Self { stated: Some((ranking.metric, ranking.goal == SweepGoal::Maximize)) }
     }
 
+    /// Returns the stated direction, unless it follows from the name of its score. A recipe that is silent
+    /// about it so overrules no other.
+    #[must_use]
+    pub fn unusual_goal(&self) -> Option<ScoreGoal> {
+        let (metric, is_higher_better) = self.stated.as_ref()?;
+        let direction = if *is_higher_better { SweepGoal::Maximize } else { SweepGoal::Minimize };
+        (direction != Ranking::by(metric).goal).then(|| ScoreGoal { score: MainScore::of_training(metric), direction })
+    }
+
     /// Returns whether higher values of `score` are better, as they always are for verdicts.
     #[must_use]
     pub fn is_higher_better(&self, score: &Score<'_>) -> bool {
@@ -65,6 +76,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_a_direction_against_the_name_of_its_score_is_a_goal() {
+        let by = |direction| Directions::by(Ranking { metric: "eval_wer".into(), goal: direction });
+        let (score, direction) = (MainScore::of_training("wer"), SweepGoal::Minimize);
+        assert_eq!(by(direction).unusual_goal(), Some(ScoreGoal { score, direction }));
+        assert_eq!(by(SweepGoal::Maximize).unusual_goal(), None);
+    }
 
     #[test]
     fn evaluations_and_merges_lead_to_an_earlier_job() {

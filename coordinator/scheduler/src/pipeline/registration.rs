@@ -45,8 +45,9 @@ fn due(state: &State, pipeline: &Pipeline) -> Option<DueRegistration> {
         && end_after_success(state, pipeline).is_none();
     let job_of = |index: u32| outcome(state, pipeline.stages.get(index as usize)?).1;
     let job = job_of(last.needs.first()?.stage).filter(|_| is_due)?;
-    let jobs_of = |&GateStages { demand, candidate, incumbent }: &GateStages| {
-        Some(GateJobs { demand, candidate: job_of(candidate)?, incumbent: job_of(incumbent)? })
+    let jobs_of = |test: &GateStages| {
+        let (candidate, incumbent) = (job_of(test.candidate)?, job_of(test.incumbent)?);
+        Some(GateJobs { demand: test.demand, candidate, incumbent, goal: test.goal.clone() })
     };
     let tests = stage.gate.iter().flat_map(|it| &it.tests).map(jobs_of).collect::<Option<_>>()?;
     let (pipeline, user) = (pipeline.spec.name.clone(), pipeline.spec.user.clone());

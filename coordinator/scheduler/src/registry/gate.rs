@@ -7,10 +7,10 @@
 use fleetune_analysis::Answers;
 use fleetune_analysis::contrast::{Contrast, SIGNIFICANCE};
 use fleetune_analysis::score::Score;
-use fleetune_shared::conditions::{Aspect, differences};
+use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::SweepGoal;
-use fleetune_shared::registry::{GateDemand, GateTest, ModelVersion, ScoreChange, TestScores};
+use fleetune_shared::registry::{GateDemand, GateTest, ModelVersion, ScoreChange, ScoreGoal, TestScores};
 use fleetune_shared::trained_rows::TrainedRows;
 
 use crate::compare::comparable::{EvaluationJob, Unlike};
@@ -22,6 +22,33 @@ const LOSS_SHARE_MAX: f64 = 0.1;
 
 const NO_SCORED_ANSWERS: &str = "no answer has a score, and a loss cannot be tested; use rows with expected answers, or a scorer";
 
+const BOTH_SCORE_ZERO: &str = "both versions score 0, so no loss could show; check the scorer, the tools and the token limit";
+
+/// What is known about the score that decides, besides the evaluations.
+#[derive(Clone, Debug, Default)]
+pub struct Criterion {
+    /// Score by which the candidate's training chose its weights.
+    main: Option<MainScore>,
+    /// Stated directions. The first one of a score counts.
+    goals: Vec<ScoreGoal>,
+}
+
+impl Criterion {
+    /// Returns that of a candidate, which comes first, and an incumbent. The training of each may state the
+    /// direction of its own score, and the `goal` of a request overrules both.
+    #[must_use]
+    pub fn of(goal: Option<ScoreGoal>, versions: [&ModelVersion; 2]) -> Self {
+        let stated = |it: &ModelVersion| Some(ScoreGoal { score: it.main.clone()?, direction: it.goal? });
+        let goals = goal.into_iter().chain(versions.into_iter().filter_map(stated)).collect();
+        Self { main: versions[0].main.clone(), goals }
+    }
+
+    fn direction(&self, score: &str) -> SweepGoal {
+        let stated = self.goals.iter().find(|it| it.score.is(score));
+        stated.map_or_else(|| usual_goal(score), |it| it.direction)
+    }
+}
+
 /// Evaluation of one version.
 #[derive(Clone, Copy)]
 pub struct Tested<'a> {
@@ -31,14 +58,10 @@ pub struct Tested<'a> {
     pub answers: Option<&'a Answers>,
 }
 
-/// Tests the answers of the `candidate`, which come first, against those of the incumbent.
+/// Tests the answers of the candidate, which come first, against those of the incumbent.
 #[must_use]
-pub fn paired_test(
-    demand: GateDemand,
-    candidate: &ModelVersion,
-    [new, old]: [Tested<'_>; 2],
-) -> GateTest {
-    let found = paired_change(candidate, [new, old]);
+pub fn paired_test(demand: GateDemand, criterion: &Criterion, [new, old]: [Tested<'_>; 2]) -> GateTest {
+    let found = paired_change(criterion, [new, old]).and_then(|it| telling(demand, it));
     GateTest {
         data: new.job.evaluation.rows_name(),
         demand,
@@ -53,15 +76,15 @@ pub fn paired_test(
 /// Compares the scores that two versions keep, for evaluations whose answers cannot be tested.
 /// Returns `None` unless their main score is comparable.
 #[must_use]
-pub fn kept_test(candidate: &ModelVersion, [new, old]: [&TestScores; 2]) -> Option<GateTest> {
+pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<GateTest> {
     let score = new.main.as_ref()?.name();
     let (after, before) = (*new.values.get(score)?, *old.values.get(score)?);
-    if !differences(&[&new.conditions(score), &old.conditions(score)]).is_empty() {
+    if !new.is_measured_like(old, score) {
         return None;
     }
-    let (demand, gain) = (GateDemand::NotKnownWorse, sign(candidate, score) * (after - before));
-    let change =
-        ScoreChange { score: score.into(), before, after, gain, rows: new.rows, p_value: None };
+    let (demand, direction) = (GateDemand::NotKnownWorse, criterion.direction(score));
+    let (gain, rows) = (gain_of(direction, after - before), new.rows);
+    let change = ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None };
     Some(GateTest {
         data: new.rows_name.clone(),
         demand,
@@ -71,6 +94,12 @@ pub fn kept_test(candidate: &ModelVersion, [new, old]: [&TestScores; 2]) -> Opti
         change: Some(change),
         obstacle: None,
     })
+}
+
+/// Returns a change, unless no candidate could have failed the demand. Where lower is better, 0 is a good score.
+fn telling(demand: GateDemand, change: ScoreChange) -> Result<ScoreChange, String> {
+    let is_floor = change.direction == SweepGoal::Maximize && change.before == 0.0 && change.after == 0.0;
+    if demand == GateDemand::NoWorse && is_floor { Err(BOTH_SCORE_ZERO.into()) } else { Ok(change) }
 }
 
 /// Returns whether a change meets a demand. Without a p-value, no loss counts as noise.
@@ -86,17 +115,17 @@ fn meets(demand: GateDemand, change: &ScoreChange) -> bool {
 
 /// Returns the change in the main score, or the reason why it cannot be tested.
 fn paired_change(
-    candidate: &ModelVersion,
+    criterion: &Criterion,
     [new, old]: [Tested<'_>; 2],
 ) -> Result<ScoreChange, String> {
     let answers = new.answers.zip(old.answers).ok_or(NO_SCORED_ANSWERS)?;
     let mut shared = Vec::from_iter(Score::all(answers.0).iter().map(Score::name));
     shared.retain(|name| Score::named(answers.1, name).is_ok());
     let scorers = new.job.evaluation.scorers();
-    let main = MainScore::of_evaluation(candidate.main.as_ref(), scorers, &shared);
+    let main = MainScore::of_evaluation(criterion.main.as_ref(), scorers, &shared);
     let main = main.ok_or(NO_SCORED_ANSWERS)?;
     require_comparable(main.name(), [new.job, old.job])?;
-    change_in(main.name(), sign(candidate, main.name()), answers.into())
+    change_in(main.name(), criterion.direction(main.name()), answers.into())
 }
 
 /// Returns an error unless two evaluations were given the same rows, and have measured a score alike.
@@ -122,32 +151,39 @@ fn require_comparable(score: &str, jobs: [&EvaluationJob; 2]) -> Result<(), Stri
     unlike.warnings("evaluations").into_iter().next().map_or(Ok(()), Err)
 }
 
-/// Tests the difference in a score. `sign` is 1 if higher values are better, and else -1.
-fn change_in(score: &str, sign: f64, [new, old]: [&Answers; 2]) -> Result<ScoreChange, String> {
+/// Tests the difference in a score, on the rows that are scored for both.
+fn change_in(score: &str, direction: SweepGoal, [new, old]: [&Answers; 2]) -> Result<ScoreChange, String> {
     let found = Contrast::on_common_rows(new, old, score).ok_or(NO_SCORED_ANSWERS)?;
-    let paired = found.paired.ok_or("no row is scored for both versions")?;
-    let two_sided = found.p_value.ok_or(found.text)?;
-    let (before, after, gain) = (found.second.value, found.first.value, sign * found.change);
+    let rows = found.paired.ok_or("no row is scored for both versions")?.rows;
+    let all = found.first.rows.max(found.second.rows);
+    if 2 * rows < all {
+        return Err(format!("both versions have a score on only {rows} of {all} rows, expected at least half"));
+    }
+    let values = Contrast::paired_values(new, old, score);
+    let (two_sided, [after, before]) = found.p_value.zip(values).ok_or(found.text)?;
+    let gain = gain_of(direction, found.change);
     if ![before, after, gain].into_iter().all(f64::is_finite) {
         return Err(format!("`{score}` is not a finite number"));
     }
     // A paired test is symmetric, and a gate asks about one direction.
-    let (rows, p_value) = (paired.rows as u64, Some(two_sided / 2.0));
-    Ok(ScoreChange { score: score.into(), before, after, gain, rows, p_value })
+    let (rows, p_value) = (rows as u64, Some(two_sided / 2.0));
+    Ok(ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value })
 }
 
-/// Returns 1 if higher values of a score are better, and else -1. A training may state that for its own score.
-fn sign(candidate: &ModelVersion, score: &str) -> f64 {
-    let is_main = candidate.main.as_ref().is_some_and(|main| main.is(score));
-    match candidate.goal.filter(|_| is_main).unwrap_or_else(|| usual_goal(score)) {
-        SweepGoal::Maximize => 1.0,
-        SweepGoal::Minimize => -1.0,
+/// Returns the `rise` of a score with a sign that makes higher better.
+fn gain_of(direction: SweepGoal, rise: f64) -> f64 {
+    match direction {
+        SweepGoal::Maximize => rise,
+        SweepGoal::Minimize => -rise,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::GateDemand::{Better, NoWorse, NotKnownWorse};
+    use super::SweepGoal::{Maximize, Minimize};
     use super::*;
 
     /// Returns answers with these verdicts. A row without one is left out, as a trained row is.
@@ -161,9 +197,13 @@ mod tests {
     }
 
     /// Returns the change for rows with the verdicts of the candidate and of the incumbent.
-    fn change(rows: &[[Option<bool>; 2]]) -> ScoreChange {
+    fn tested(rows: &[[Option<bool>; 2]]) -> Result<ScoreChange, String> {
         let [new, old] = [0, 1].map(|side| answers(rows.iter().map(|row| row[side])));
-        change_in("exact_match", 1.0, [&new, &old]).unwrap()
+        change_in("exact_match", Maximize, [&new, &old])
+    }
+
+    fn change(rows: &[[Option<bool>; 2]]) -> ScoreChange {
+        tested(rows).unwrap()
     }
 
     const WON: [Option<bool>; 2] = [Some(true), Some(false)];
@@ -189,9 +229,51 @@ mod tests {
 
     #[test]
     fn rows_that_one_version_has_learned_count_for_neither() {
-        let learned = vec![[None, Some(false)]; 30];
-        let found = change(&[learned, vec![WON], vec![TIED; 9]].concat());
+        let rows = |learned| [vec![[None, Some(false)]; learned], vec![WON], vec![TIED; 9]].concat();
+        let found = change(&rows(10));
         assert_eq!((found.rows, found.gain, meets(Better, &found)), (10, 0.1, false));
+        assert_eq!((found.before, found.after), (0.9, 1.0));
+        assert!(tested(&rows(11)).unwrap_err().contains("only 10 of 21 rows"));
+    }
+
+    #[test]
+    fn two_versions_that_are_always_wrong_do_not_count_as_no_worse() {
+        let zero = change(&[[Some(false); 2]; 9]);
+        assert_eq!(telling(NoWorse, zero.clone()), Err(BOTH_SCORE_ZERO.into()));
+        assert!(telling(NotKnownWorse, zero.clone()).is_ok());
+        assert!(telling(NoWorse, ScoreChange { direction: Minimize, ..zero }).is_ok());
+        assert!(telling(NoWorse, change(&[WON])).is_ok());
+    }
+
+    /// Returns the scores that a version keeps. `rows` are the given ones, and those that it has measured.
+    fn kept(wer: f64, rows: (Option<&str>, &str), tokens: u32) -> TestScores {
+        let conditions = json!([["rows", {"exact": rows.1}], [{"setting": "max_new_tokens"}, {"exact": tokens}]]);
+        let scores = json!({
+            "evaluation": 9, "rows_name": "test.csv", "rows": 5, "settings": [], "main": "wer",
+            "values": {"wer": wer}, "given_rows": rows.0, "conditions": {"wer": conditions},
+        });
+        serde_json::from_value(scores).unwrap()
+    }
+
+    #[test]
+    fn kept_scores_are_compared_although_one_version_has_learned_a_row() {
+        let old = kept(0.85, (Some("a"), "a"), 8);
+        let passed = |rows, tokens| kept_test(&Criterion::default(), [&kept(0.25, rows, tokens), &old]).map(|it| it.passed);
+        assert_eq!(passed((Some("a"), "a less one"), 8), Some(false));
+        assert_eq!(passed((None, "a"), 8), Some(false));
+        assert_eq!(passed((Some("b"), "b"), 8), None);
+        assert_eq!(passed((Some("a"), "a"), 64), None);
+    }
+
+    #[test]
+    fn a_goal_sets_the_direction_of_its_own_score() {
+        let [new, old] = [0.25, 0.85].map(|wer| kept(wer, (None, "a"), 8));
+        let text = |score| {
+            let goals = vec![ScoreGoal { score: MainScore::of_training(score), direction: Minimize }];
+            kept_test(&Criterion { main: None, goals }, [&new, &old]).unwrap().to_string()
+        };
+        assert!(text("wer").starts_with("no worse on test.csv: wer 0.8500 to 0.2500 (lower is better"));
+        assert!(text("cer").starts_with("worse on test.csv: wer 0.8500 to 0.2500 (higher is better"));
     }
 
     #[test]
@@ -202,8 +284,8 @@ mod tests {
             };
             Answers::read(String::from_iter((0..8).map(line)).as_bytes(), None).unwrap()
         });
-        let passes = |sign| meets(Better, &change_in("errors", sign, [&few, &many]).unwrap());
-        assert_eq!([-1.0, 1.0].map(passes), [true, false]);
+        let passes = |goal| meets(Better, &change_in("errors", goal, [&few, &many]).unwrap());
+        assert_eq!([Minimize, Maximize].map(passes), [true, false]);
     }
 
     #[test]

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_proto::Client;
-use fleetune_shared::registry::{VersionId, with_weights_of};
+use fleetune_proto::client::registry::Models;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::registry::{VersionId, as_test_of_origin};
 use fleetune_shared::{JobId, JobSpec, Submission};
 
 use super::earlier::{Wanted, equal_evaluations};
@@ -133,7 +134,7 @@ pub(crate) async fn evaluate_versions(
     };
     let mut stored = Vec::new();
     for (spec, contender) in hashed.iter().zip(contenders.iter().cycle()) {
-        stored.push(Box::pin(stored_evaluation(&client, spec, &contender.evaluations)).await?);
+        stored.push(Box::pin(stored_evaluation(&client, spec, contender)).await?);
     }
     let new = specs.into_iter().zip(&stored).filter(|(_, stored)| stored.is_none());
     let new = Vec::from_iter(new.map(|(spec, _)| spec));
@@ -148,27 +149,35 @@ pub(crate) async fn evaluate_versions(
     Ok(stored.into_iter().filter_map(|stored| stored.or_else(|| queued.next())).collect())
 }
 
-/// Returns the one of a version's `evaluations` that has the answers which `wanted` would write. It may have
+/// Returns the one of a version's evaluations that has the answers which `wanted` would write. It may have
 /// tested the version's job.
 async fn stored_evaluation(
     client: &Client,
     wanted: &JobSpec,
-    evaluations: &[JobId],
+    Contender { id, evaluations }: &Contender,
 ) -> Result<Option<JobId>, Failure> {
     let Some(eval) = wanted.evaluation() else { return Ok(None) };
     let mut jobs = client.readable_jobs(evaluations).await?;
     jobs.retain(|it| {
         it.files_removed_ms.is_none() && it.max_new_tokens == Some(eval.max_new_tokens)
     });
+    let prompts = Models(client).version(&id.clone().into()).await?.version.prompts;
     for job in jobs {
-        let spec =
-            JobSpec { inputs: with_weights_of(&wanted.inputs, &job.inputs), ..wanted.clone() };
-        let found = Box::pin(Wanted::new(client, spec, None, vec![job])).await?;
-        let [Some(id)] = equal_evaluations(&[found])[..] else { continue };
+        let done = match client.job_spec(job.id).await {
+            // The job was removed after it was listed.
+            Err(error) if error.code == ErrorCode::NotFound => continue,
+            stored => stored?.evaluation().copied(),
+        };
+        let Some(done) = done else { continue };
         // The result of a job is always stored as it was trained, and a version unless the user says otherwise.
-        let done = client.job_spec(id).await?.evaluation().copied();
-        if done.is_some_and(|it| it.result_of.is_some() || it.quantization == eval.quantization) {
-            return Ok(Some(id));
+        let spec = match as_test_of_origin((wanted, &prompts), (&done, &job.inputs)) {
+            Some(spec) => spec,
+            None if done.quantization == eval.quantization => wanted.clone(),
+            None => continue,
+        };
+        let found = Box::pin(Wanted::new(client, spec, None, vec![job])).await?;
+        if let [Some(equal)] = equal_evaluations(&[found])[..] {
+            return Ok(Some(equal));
         }
     }
     Ok(None)

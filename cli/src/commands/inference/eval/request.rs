@@ -49,7 +49,7 @@ pub(crate) struct EvalRequest {
     pub(super) tools: DefaultTools,
     /// Limit of tokens that comes with the scorers.
     scoring_tokens: Option<usize>,
-    pub(super) directions: Directions,
+    pub(crate) directions: Directions,
     pub(super) training: ScoredTraining,
     /// Unit and block size of plain text in `--recipe`.
     pub(super) text_of_recipe: TextReading,

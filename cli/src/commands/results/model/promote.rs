@@ -13,7 +13,7 @@ use fleetune_shared::registry::{
 
 use super::{named_user, require_version};
 use crate::Failure;
-use crate::commands::inference::eval::{Contender, GateArgs, evaluate_versions};
+use crate::commands::inference::eval::{Contender, EvalRequest, GateArgs, evaluate_versions};
 use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::{require_all_succeeded, until_ended};
 use crate::context::{Context, block_on, block_on_to_the_end};
@@ -85,7 +85,7 @@ impl Promote {
                     version: version.clone(),
                     alias: self.alias.clone(),
                     from,
-                    tests: pairs(files.iter().map(|it| it.0), &jobs),
+                    tests: pairs(files.iter().map(|it| it.0), &requests, &jobs),
                     user: named_user(&client),
                 };
                 let promotion = Models(&client).promote(&request).await?;
@@ -124,12 +124,13 @@ fn contender(model: &ModelView, number: u64) -> Contender {
     Contender { id, evaluations: tests.map(|it| it.evaluation).collect() }
 }
 
-/// Gives each demand its two `jobs`, of which the candidate's comes first.
-fn pairs(demands: impl Iterator<Item = GateDemand>, jobs: &[JobId]) -> Vec<GateJobs> {
-    let pair = |(demand, jobs): (GateDemand, &[JobId])| GateJobs {
+/// Gives each demand and its request their two `jobs`, of which the candidate's comes first.
+fn pairs(demands: impl Iterator<Item = GateDemand>, requests: &[EvalRequest], jobs: &[JobId]) -> Vec<GateJobs> {
+    let pair = |((demand, request), jobs): ((GateDemand, &EvalRequest), &[JobId])| GateJobs {
         demand,
         candidate: jobs[0],
         incumbent: jobs[1],
+        goal: request.directions.unusual_goal(),
     };
-    demands.zip(jobs.chunks(2)).map(pair).collect()
+    demands.zip(requests).zip(jobs.chunks(2)).map(pair).collect()
 }

@@ -237,11 +237,9 @@ impl RegisterFile {
         }
         let pair = |file: &GateFile| {
             let mut own = (0..).zip(others).filter(|(_, stage)| stage.written_name == file.stage);
-            Some(GateStages {
-                demand: file.demand,
-                candidate: own.next()?.0,
-                incumbent: own.next()?.0,
-            })
+            let ((candidate, test), (incumbent, _)) = (own.next()?, own.next()?);
+            let goal = test.result.scoring.directions.unusual_goal();
+            Some(GateStages { demand: file.demand, candidate, incumbent, goal })
         };
         let tests = gate.iter().filter_map(pair).collect();
         let gate = (!gate.is_empty()).then_some(StageGate { from, tests });

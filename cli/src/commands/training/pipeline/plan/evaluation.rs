@@ -91,8 +91,10 @@ impl<'a> Planner<'a, '_> {
             let text_readings = &if trials.is_some() { of } else { &parent.result }.text_readings;
             self.inherit(&mut request, of)?;
             let of_incumbent = self.incumbent.map(|id| (id, request.clone()));
+            let mut result = of.followed_by(ArtifactKind::Report, Vec::new());
+            // The scorers may be those of an earlier training, and a gate needs their directions.
+            result.scoring.directions.clone_from(&request.directions);
             let spec = Box::new(self.evaluation(request, of, text_readings, files)?);
-            let result = of.followed_by(ArtifactKind::Report, Vec::new());
             planned.push(Planned { trials, ..self.work(suffix, StageWork::Job { spec }, result) });
             if let Some((id, request)) = of_incumbent {
                 planned.push(Box::pin(self.evaluation_of_version(context, id, request, of)).await?);
