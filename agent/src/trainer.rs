@@ -58,7 +58,6 @@ const TICK: Duration = Duration::from_millis(500);
 const TICKS_PER_COUNTER: u64 = 10;
 
 /// Runs the order in `order_file`. This is the command `fleetune trainer ORDER`.
-#[must_use]
 pub fn run_child(order_file: &Path) -> ExitCode {
     // Slurm and others signal all processes of a job. The agent then asks for a checkpoint.
     let _ = SigSet::from(Signal::SIGTERM).thread_block();

@@ -23,7 +23,7 @@ async fn child() {
     let folder = std::env::var(FOLDER).expect("the test below starts this one");
     let running = Running::start(Path::new(&folder), &settings());
     let begin = running.lines().await.len();
-    for number in begin.. {
+    for number in begin..usize::MAX {
         let text = format!("{number} {}", "x".repeat(number * 37 % 9000));
         running.node.propose(text.into_bytes()).await.unwrap();
         // Printed in one write, so that a kill never leaves a partial line.

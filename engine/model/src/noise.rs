@@ -55,7 +55,7 @@ impl DropoutState {
     fn key(self, purpose: u64) -> [u8; 32] {
         let mut key = [0; 32];
         let parts = [self.seed, self.step, self.micro_batch, purpose];
-        for (part, number) in key.chunks_exact_mut(8).zip(parts) {
+        for (part, number) in key.as_chunks_mut::<8>().0.iter_mut().zip(parts) {
             part.copy_from_slice(&number.to_le_bytes());
         }
         key

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use fleetune_loopback::Account;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -44,7 +44,7 @@ impl ServerTls {
         names: &[HostName],
         host: Option<HostCertificate>,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let (certificate, key) = authority.certify_coordinator(names)?;
         let chain = vec![certificate.der().clone(), authority.der().clone()];
         let fleet = Arc::new(CertifiedKey::from_der(chain, key.into(), &provider)?);

@@ -224,9 +224,6 @@ fn name(common: &str) -> DistinguishedName {
 }
 
 pub(super) fn server(identity: Identity, authority: &str) -> ServerTlsConfig {
-    // tonic's server takes the default of the process, and the hub's client links a second
-    // provider. An error says that a default is set already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     ServerTlsConfig::new()
         .identity(identity)
         .client_ca_root(Certificate::from_pem(authority))

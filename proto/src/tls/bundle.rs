@@ -8,7 +8,7 @@ use std::time::Duration;
 use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use thiserror::Error;
@@ -66,7 +66,7 @@ impl Bundle {
     pub async fn verify(&self, url: &str) -> Result<(), BundleError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.0.iter().cloned());
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
         let verifier = verifier.map_err(|error| BundleError::System(error.to_string()))?;
         handshake(url, None, verifier).await.map(drop)
@@ -97,7 +97,7 @@ async fn handshake(
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let connect = async {
         let name = ServerName::try_from(name.unwrap_or(host)).map_err(io::Error::other)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
@@ -48,7 +48,7 @@ impl HostCertificate {
         let chain = read(chain_path).and_then(|text| chain_in(&text));
         let (chain, names) = chain.map_err(in_file(chain_path))?;
         let key = read(key_path).and_then(|text| key_in(&text)).map_err(in_file(key_path))?;
-        let key = CertifiedKey::from_der(chain, key, &ring::default_provider());
+        let key = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider());
         let explain = |error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 format!("not the key of the first certificate in {}", chain_path.display())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
@@ -19,7 +19,7 @@ pub(crate) struct PinnedAuthority {
 
 impl PinnedAuthority {
     pub(super) fn new(fingerprint: Fingerprint) -> Self {
-        Self { fingerprint, provider: Arc::new(ring::default_provider()) }
+        Self { fingerprint, provider: Arc::new(aws_lc_rs::default_provider()) }
     }
 }
 

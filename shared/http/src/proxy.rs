@@ -31,7 +31,8 @@ fn is_listed(url: &Url, list: &str) -> bool {
         "*" => "*,0.0.0.0/0,::/0",
         entry => entry.trim_start_matches('*'),
     });
-    let matcher = Matcher::builder().all("any-proxy").no(Vec::from_iter(entries).join(",")).build();
+    let matcher =
+        Matcher::builder().all("any-proxy").no(Vec::from_iter(entries).join(",")).build_lossy();
     url.as_str().parse::<Uri>().is_ok_and(|uri| matcher.intercept(&uri).is_none())
 }
 

@@ -38,7 +38,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Vec<DataSet> {
 /// Reads a split such as `train[:100]`.
 fn first_rows(split: &str) -> Option<(String, u64)> {
     let (name, count) = split.strip_suffix(']')?.split_once("[:")?;
-    Some((name.to_owned(), count.parse().ok()?)).filter(|_| !name.contains('+'))
+    (!name.contains('+')).then_some((name.to_owned(), count.parse().ok()?))
 }
 
 fn list(t: &mut Translation<'_>, key: &str) -> Vec<DataSet> {

@@ -63,7 +63,7 @@ pub fn pool_large_blocks() {
 /// allocations of the system.
 fn pooled(change: isize) -> bool {
     let count = |now: usize| (now != POOLED).then(|| now.wrapping_add_signed(change));
-    SYSTEM_ALLOCATIONS.fetch_update(Relaxed, Relaxed, count).is_err()
+    SYSTEM_ALLOCATIONS.try_update(Relaxed, Relaxed, count).is_err()
 }
 
 fn record_allocation(bytes: usize) {

@@ -231,8 +231,8 @@ impl RowStore {
         let bytes = self.bytes(row, start, tokens)?;
         let mut out =
             Row { input_ids: Vec::with_capacity(tokens), labels: Vec::with_capacity(tokens) };
-        for token in bytes.chunks_exact(TOKEN_BYTES as usize) {
-            let token = u32::from_le_bytes([token[0], token[1], token[2], token[3]]);
+        for token in bytes.as_chunks::<{ TOKEN_BYTES as usize }>().0 {
+            let token = u32::from_le_bytes(*token);
             let id = token & !SUPERVISED;
             out.input_ids.push(id);
             out.labels.push(if token & SUPERVISED == 0 { IGNORED } else { i64::from(id) });
@@ -245,7 +245,7 @@ impl RowStore {
 }
 
 fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
-    bytes.chunks_exact(8).map(|number| u64::from_le_bytes(number.try_into().unwrap_or_default()))
+    bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes)
 }
 
 fn checksum(mut hasher: blake3::Hasher, ends: &[u64]) -> BlobHash {

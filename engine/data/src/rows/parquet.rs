@@ -51,8 +51,8 @@ pub(super) fn rows(
         spent.map_err(|why| refusal(path, format!("column {}: {why}", column.column_path())))?;
     }
     // Without a schema, values of the type JSON stay text.
-    let schema = Some(reader.metadata().file_metadata().schema())
-        .filter(|_| rules.settings().keeps_parquet_types);
+    let schema =
+        rules.settings().keeps_parquet_types.then(|| reader.metadata().file_metadata().schema());
     let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
     let descriptor = reader.metadata().file_metadata().schema_descr();

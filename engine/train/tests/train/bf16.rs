@@ -82,7 +82,7 @@ fn optimizers_match_f32() {
             let keys = json!({
                 "optim": optim, "max_steps": 4, "learning_rate": 1e-4, "use_peft": !full,
             });
-            assert_close(&keys.to_string(), &Scenario::tiny(keys.clone()));
+            assert_close(&keys.to_string(), &Scenario::tiny(keys));
         }
     }
 }

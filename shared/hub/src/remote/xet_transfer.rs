@@ -114,8 +114,7 @@ impl Remote {
                 .with_token_refresh_url(token_url, headers)
                 .build()
                 .await?;
-            let mut stream =
-                group.download_stream(XetFileInfo::new(hash, file.bytes), range).await?;
+            let mut stream = group.open_stream(XetFileInfo::new(hash, file.bytes), range)?;
             stream.start();
             Ok((stream, session))
         };

@@ -59,7 +59,7 @@ fn ask_mirror(options: &str) -> Result<(), HubError> {
     offered
 }
 
-/// ring verifies neither certificate, which is why the client links aws-lc.
+/// ring verifies neither certificate, which is why the program uses aws-lc.
 #[test]
 #[ignore = "needs OpenSSL"]
 fn a_mirror_may_sign_with_p521_or_sha512() {

@@ -27,7 +27,7 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
         let mut bytes = (0..).map(|i| (noise(i) >> 24) as u8);
         let mut sections =
             format.section_bytes(WIDTH).map(|size| Vec::from_iter(bytes.by_ref().take(size)));
-        for (to, factor) in sections[FACTORS].chunks_exact_mut(2).zip(&f16s) {
+        for (to, factor) in sections[FACTORS].as_chunks_mut::<2>().0.iter_mut().zip(&f16s) {
             to.copy_from_slice(&factor.to_le_bytes());
         }
         let panel = Panel(sections.each_ref().map(Vec::as_slice));

@@ -93,7 +93,7 @@ impl SharedState {
                 let end = (share + 1) * region.tasks / region.shares;
                 // A finished share is only read, so that threads do not pass its counter around.
                 let next = |task: usize| (task < end).then_some(task + 1);
-                let claim = || self.next[share].0.fetch_update(Relaxed, Relaxed, next).ok();
+                let claim = || self.next[share].0.try_update(Relaxed, Relaxed, next).ok();
                 std::iter::from_fn(claim).for_each(region.task);
             }
         };

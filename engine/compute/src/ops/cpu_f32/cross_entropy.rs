@@ -113,8 +113,7 @@ simd_dispatch! {
     fn log_sum_exp(row: &[f32]) -> f64 {
         let max = max(row);
         let mut sums = [0f32; LANES];
-        let whole = row.chunks_exact(LANES);
-        let rest = whole.remainder();
+        let (whole, rest) = row.as_chunks::<LANES>();
         for chunk in whole {
             sums.iter_mut().zip(chunk).for_each(|(sum, logit)| *sum += exp(logit - max));
         }

@@ -111,13 +111,17 @@ impl Block {
     ) {
         let format = const { FORMATS[F] };
         let factors = &mut to.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
-        for (to, factor) in factors.chunks_exact_mut(2 * PANEL_ROWS).zip(&self.factors) {
+        for (to, factor) in
+            factors.as_chunks_mut::<{ 2 * PANEL_ROWS }>().0.iter_mut().zip(&self.factors)
+        {
             to[2 * row..][..2].copy_from_slice(factor);
         }
         for group in 0..format.groups() {
             let at = index * format.groups() + group;
             let scales = &mut to.0[SCALES][at * format.scale_bytes()..][..format.scale_bytes()];
-            for (to, scale) in scales.chunks_exact_mut(PANEL_ROWS).zip(self.scales[group]) {
+            for (to, scale) in
+                scales.as_chunks_mut::<PANEL_ROWS>().0.iter_mut().zip(self.scales[group])
+            {
                 to[row] = scale;
             }
             let mut words = [0u32; 8];
@@ -137,13 +141,17 @@ impl Block {
     pub(super) fn load<const F: usize>(&mut self, from: &Panel<&[u8]>, index: usize, row: usize) {
         let format = const { FORMATS[F] };
         let factors = &from.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
-        for (from, factor) in factors.chunks_exact(2 * PANEL_ROWS).zip(&mut self.factors) {
+        for (from, factor) in
+            factors.as_chunks::<{ 2 * PANEL_ROWS }>().0.iter().zip(&mut self.factors)
+        {
             factor.copy_from_slice(&from[2 * row..][..2]);
         }
         for group in 0..format.groups() {
             let at = index * format.groups() + group;
             let scales = &from.0[SCALES][at * format.scale_bytes()..][..format.scale_bytes()];
-            for (from, scale) in scales.chunks_exact(PANEL_ROWS).zip(&mut self.scales[group]) {
+            for (from, scale) in
+                scales.as_chunks::<PANEL_ROWS>().0.iter().zip(&mut self.scales[group])
+            {
                 *scale = from[row];
             }
             let mut codes = [0; STEPS];

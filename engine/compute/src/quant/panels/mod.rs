@@ -52,7 +52,7 @@ impl Panels {
     /// panels, such as F16.
     pub(crate) fn new(blocks: &GgufBlocks) -> Option<Self> {
         let format = FORMATS.iter().position(|format| format.kind == blocks.kind())?;
-        let (rows, width) = Some(blocks.dims2()).filter(|_| blocks.count() > 0)?;
+        let (rows, width) = (blocks.count() > 0).then(|| blocks.dims2())?;
         let (count, sizes) = (rows.div_ceil(PANEL_ROWS), FORMATS[format].section_bytes(width));
         let sections = sizes.map(|size| section_bytes(count, size));
         let starts = from_fn(|section| sections[..section].iter().sum());

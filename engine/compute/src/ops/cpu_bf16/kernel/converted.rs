@@ -147,10 +147,7 @@ unsafe fn upcast_eight(to: &mut [f32], rows: [&[bf16]; EIGHT]) {
             unsafe { _mm512_storeu_si512(to.as_mut_ptr().cast(), wide) }
         }
     }
-    #[expect(
-        clippy::needless_range_loop,
-        reason = "counted loops become registers, iterators do not"
-    )]
+    // Counted loops become registers, and iterators do not.
     #[target_feature(enable = "avx512f")]
     fn avx512(to: &mut [f32], rows: [&[bf16]; EIGHT]) {
         // These indices alternate the 128-bit lanes of two registers.

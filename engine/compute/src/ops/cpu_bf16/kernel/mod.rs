@@ -354,7 +354,7 @@ simd_dispatch! {
                 for (row, sums) in sums.0[..rows].iter_mut().enumerate() {
                     let left = &elements[row * stride + 2 * pair..][..2];
                     let (a, b) = (left[0].upcast(), left[1].upcast());
-                    for (sum, right) in sums[..width].iter_mut().zip(panel.chunks_exact(2)) {
+                    for (sum, right) in sums[..width].iter_mut().zip(panel.as_chunks::<2>().0) {
                         *sum += a * right[0].upcast() + b * right[1].upcast();
                     }
                 }

@@ -89,7 +89,7 @@ impl Factor {
         let mut by_group: Vec<Vec<&mut [Words]>> = Vec::new();
         by_group.resize_with(depth.div_ceil(GROUP), Vec::new);
         for panel in words.chunks_exact_mut(length) {
-            let parts = by_group.iter_mut().zip(panel.chunks_exact_mut(GROUP / CODES));
+            let parts = by_group.iter_mut().zip(panel.as_chunks_mut::<{ GROUP / CODES }>().0);
             parts.for_each(|(group, words)| group.push(words));
         }
         by_group.par_iter_mut().enumerate().try_for_each_init(
@@ -150,7 +150,7 @@ simd_dispatch! {
         let found = largest.map(RowScale::of);
         scales.copy_from_slice(&found.map(|it| it.scale));
         let factors = found.map(|it| it.factor);
-        for (words, group) in words.chunks_exact_mut(GROUP / CODES).zip(&*groups) {
+        for (words, group) in words.as_chunks_mut::<{ GROUP / CODES }>().0.iter_mut().zip(&*groups) {
             round(words, group, &factors);
         }
     }
@@ -224,7 +224,6 @@ fn rotate(group: &mut Group) {
 
 /// Computes three stages of the transform on eight elements, which stay in registers.
 #[inline(always)]
-#[expect(clippy::needless_range_loop, reason = "the compiler makes the lanes one vector")]
 fn rotate_eight(group: &mut Group, first: usize, stride: usize) {
     for lane in 0..LANES {
         let [a, b, c, d, e, f, g, h] = from_fn(|i| group[first + i * stride][lane]);
