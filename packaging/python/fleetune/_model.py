@@ -7,7 +7,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ._arguments import Recipe, absolute, options, prompt_words, recipe_input, timeout_option
+from ._arguments import (
+    Recipe,
+    absolute,
+    options,
+    prompt_words,
+    recipe_input,
+    timeout_option,
+)
 from ._program import NOT_PROMOTED, Program
 from ._records import Record
 from ._tables import Data, Tables, temporary_tables
