@@ -50,6 +50,8 @@ pub(crate) struct Note {
     pub(crate) notes: Vec<String>,
     /// Number of sequences in each set.
     pub(crate) sets: Vec<u32>,
+    /// Number of rows that were read from each file, whether or not they are used.
+    pub(crate) file_rows: Vec<u64>,
     /// Whether each row's completion is desirable; empty unless the rows have labels (KTO).
     pub(crate) verdicts: Vec<bool>,
     /// Names of the columns that any prompt has kept.
@@ -139,11 +141,12 @@ fn tokenise(
     // Rewards get the flags of a prompt.
     let removes_flags = rules.settings().mends_rows && !reading.is_prompts();
     let mut rows_of_sets = vec![0; sets.len()];
+    let mut file_rows = vec![0; sets.iter().flatten().count()];
     let mut checks =
         Vec::from_iter((0..sets.len()).map(|set| RowChecks::new(scope_of(source, set))));
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
-    for (set, path) in files {
+    for ((set, path), rows_of_file) in files.zip(&mut file_rows) {
         if cut_set == Some(set) {
             continue;
         }
@@ -265,8 +268,8 @@ fn tokenise(
             }
             Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
         });
-        let next =
-            next.and_then(|end| empty_prompts.end_file(read - read_before, end).map(|()| end));
+        *rows_of_file = read - read_before;
+        let next = next.and_then(|end| empty_prompts.end_file(*rows_of_file, end).map(|()| end));
         // An error of an earlier row is reported before the error that ended the reading.
         ended = collector.encode(&mut waiting).and(next);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
@@ -352,6 +355,7 @@ fn tokenise(
         stats,
         notes,
         sets: rows_of_sets,
+        file_rows,
         verdicts,
         columns,
         expected,

@@ -263,6 +263,7 @@ impl Dataset {
             stats,
             notes,
             sets,
+            file_rows,
             verdicts,
             columns,
             expected,
@@ -277,7 +278,7 @@ impl Dataset {
         } = note;
         let options = source.options.for_layout(&layout_of(settings));
         let codes = common_layout(settings, source.sets, reading.rules())?;
-        let origin = Origin { files: source.sets.concat(), options, left_out, codes };
+        let origin = Origin { files: source.sets.concat(), file_rows, options, left_out, codes };
         if store.len() > ROWS_MAX {
             let rows = store.len();
             return Err(BasicError::input(format!(
@@ -545,6 +546,13 @@ impl Dataset {
     #[must_use]
     pub fn has_token(&self, id: u32) -> bool {
         self.store.has_token(id)
+    }
+
+    /// Returns the number of rows that were read from each loaded file, before any were held out or
+    /// dropped. It is 0 for a file that `max_samples` leaves unread.
+    #[must_use]
+    pub fn file_rows(&self) -> &[u64] {
+        &self.origin.file_rows
     }
 
     /// Returns the places of a dataset's rows among all rows of its files, ascending from 0.
