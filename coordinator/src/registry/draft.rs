@@ -10,6 +10,7 @@ use fleetune_card::registered::{
 use fleetune_proto::routes::checks::check_model;
 use fleetune_scheduler::documented_limits::INPUTS_PER_JOB_MAX;
 use fleetune_scheduler::registry::disclosure::private_base;
+use fleetune_scheduler::registry::prompts::private_prompts;
 use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_shared::abridge::{abridged, quoted};
@@ -20,8 +21,8 @@ use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::registry::{
-    ModelFileSet, ModelRef, ModelVersion, PrivatePrompts, UploadedModel, VersionOrigin,
-    VersionSource, WITHHELD_PROMPTS, WeightsKey, is_tensor_file,
+    ModelFileSet, ModelRef, ModelVersion, UploadedModel, VersionOrigin, VersionSource,
+    WITHHELD_PROMPTS, is_tensor_file,
 };
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::view::JobView;
@@ -40,8 +41,6 @@ const NAME_CHARS_MAX: usize = 200;
 /// Most warnings of a card that the log stores, and the most characters of each. A check gives at most five.
 const WARNINGS_MAX: usize = 5;
 const WARNING_CHARS_MAX: usize = 500;
-/// Most files with hashes of prompts that a version keeps.
-const PROMPT_FILES_MAX: usize = 64;
 const CARD_FILE: &str = "card.json";
 
 /// Version without its author, note and time.
@@ -142,7 +141,7 @@ impl Draft {
             own.push(new_file(PROMPTING, format.into_bytes(), &mut new_blobs));
         }
         let prompts =
-            coordinator.state(|state| private_prompts(Registry::of(state), &job, &weights));
+            coordinator.state(|state| private_prompts(state, &job.user, &job.inputs, &weights));
         let mut draft = Self::new(weights, origin, base_names(&card), Some(card))?;
         draft.version.prompts = prompts;
         draft.version.tools = Box::pin(private_tools(coordinator, caller, job)).await?;
@@ -211,22 +210,6 @@ impl Draft {
         };
         Ok(Self { version, new_blobs })
     }
-}
-
-/// Returns the hashes of the prompts of a job's `weights`, and those of the version that it has continued. Of the
-/// latter, its own have only the ones that matched its rows.
-fn private_prompts(
-    registry: &Registry,
-    job: &JobView,
-    weights: &ModelFileSet,
-) -> Vec<PrivatePrompts> {
-    let own = weights.own_files().iter().find(|file| file.name.as_str() == TRAINED_PROMPTS_FILE);
-    let own = own.map(|file| PrivatePrompts { user: job.user.clone(), file: file.clone() });
-    let start = WeightsKey::of_inputs(&job.inputs);
-    let mut versions = registry.versions().map(|(.., version)| version);
-    let parent = versions.find(|it| !it.prompts.is_empty() && it.weights.has_key(&start));
-    let earlier = parent.into_iter().flat_map(|it| it.prompts.iter().cloned());
-    own.into_iter().chain(earlier).take(PROMPT_FILES_MAX).collect()
 }
 
 /// Returns the tools of a job, or of the training that it has merged, if the fleet has their files and the
