@@ -19,7 +19,7 @@ pub(super) const SECTIONS: &[&[Section]] = &[
     &[commands::COMPLETION, commands::GENERATED, commands::SERVING],
     &[output::RESULTS, output::ADAPTER, commands::PULLED, commands::PUBLISHED],
     &[commands::MERGED, commands::EXPORTED, output::REMOVALS],
-    &[output::MODELS, output::MODEL, output::VERSION, output::PROMOTION, output::REMOVED_VERSIONS],
+    output::MODELS,
     &[output::STORED_BYTES, output::PRUNED],
     &[output::AGENTS, output::AVAILABILITY, output::AGENT_HISTORY],
     &[output::DEMAND, output::AUTOSCALING],

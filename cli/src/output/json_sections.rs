@@ -24,7 +24,6 @@ pub(crate) use super::images::IMAGES;
 pub(crate) use super::job::json::{ATTEMPTS, DETAILS};
 pub(crate) use super::job_line::JOBS;
 pub(crate) use super::limits::LIMITS;
-pub(crate) use super::models::{MODEL, MODELS, PROMOTION, REMOVED_VERSIONS, VERSION};
 pub(crate) use super::provenance::PROVENANCE;
 pub(crate) use super::removal::REMOVALS;
 pub(crate) use super::stored::{PRUNED, STORED_BYTES};
@@ -32,6 +31,7 @@ pub(crate) use super::sweep::SWEEPS;
 pub(crate) use super::usage::USAGE;
 
 pub(crate) const COMPARISONS: &[Section] = super::compare::JSON_SECTIONS;
+pub(crate) const MODELS: &[Section] = super::models::JSON_SECTIONS;
 pub(crate) const OOM_RETRY: Section = Section::of::<OomRetryView>("### Retries after OOM");
 pub(crate) const SUMMARY: Section = Section::of::<TrainSummary>("### Summary of a run");
 pub(crate) const FILES: Section = Section::of::<Files>("### Files and lineage");

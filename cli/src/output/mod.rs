@@ -110,7 +110,7 @@ pub(crate) use measure::{
 };
 pub(crate) use models::{
     MatchingModels, ModelDetails, ModelList, ModelTables, PromotionJson, RemovedVersions,
-    disclosure, promotion_lines, version_json,
+    TransferredModel, disclosure, promotion_lines, version_json,
 };
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;

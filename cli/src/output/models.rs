@@ -325,12 +325,14 @@ fn version_with(name: &ModelName, it: &VersionLine, provenance: Option<&Provenan
     })
 }
 
-pub(crate) const MODELS: Section = Section::of::<ModelLineJson<'_>>("## Registered models");
-pub(crate) const MODEL: Section = Section::of::<ModelJson<'_>>("### One model");
-pub(crate) const VERSION: Section = Section::of::<VersionJson<'_>>("### A version");
-pub(crate) const PROMOTION: Section = Section::of::<PromotionJson<'_>>("### A promotion");
-pub(crate) const REMOVED_VERSIONS: Section =
-    Section::of::<RemovedVersions<'_>>("### Removed versions");
+pub(super) const JSON_SECTIONS: &[Section] = &[
+    Section::of::<ModelLineJson<'_>>("## Registered models"),
+    Section::of::<ModelJson<'_>>("### One model"),
+    Section::of::<VersionJson<'_>>("### A version"),
+    Section::of::<PromotionJson<'_>>("### A promotion"),
+    Section::of::<TransferredModel<'_>>("### A transferred model"),
+    Section::of::<RemovedVersions<'_>>("### Removed versions"),
+];
 
 /// `model list` prints a list of these objects.
 #[derive(Serialize, JsonSchema)]
@@ -444,6 +446,15 @@ struct TestJson<'a> {
     mark: Option<&'a str>,
     /// Whether the version keeps these scores. Otherwise only the readers of that job see them.
     kept: bool,
+}
+
+/// `model transfer` prints this object.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TransferredModel<'a> {
+    /// The model.
+    pub(crate) name: &'a str,
+    /// Its new owner.
+    pub(crate) owner: &'a str,
 }
 
 /// `model remove` prints this object.

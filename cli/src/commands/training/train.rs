@@ -167,7 +167,7 @@ impl Train {
             let card = inputs.and_then(|inputs| {
                 let mut card =
                     ModelCard::of_training(&recipe, &inputs).with_scores(scores.clone(), &steps);
-                card.set_rows(summary.rows);
+                card.set_summary(&summary, &inputs);
                 card.set_warnings(check.warnings.clone());
                 stages.add_to(&mut card, &recipe, &inputs);
                 card_of_folder(&out, card, recipe.method.makes_adapter())

@@ -14,10 +14,14 @@ use fleetune_shared::registry::{Alias, AliasRequest, ModelRef, ModelView};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
+use crate::commands::options::provenance::MadeFrom;
 use crate::commands::options::user::UserFilter;
 use crate::context::{Context, block_on};
 use crate::fleet::own_user;
-use crate::output::{ModelList, ModelTables, sanitize_line};
+use crate::model_card::{find_versions, provenance_of_versions};
+use crate::output::{
+    MatchingModels, ModelDetails, ModelList, ModelTables, quantity, sanitize_line,
+};
 
 /// Name, version and keep the models that the lab uses.
 ///
@@ -30,13 +34,17 @@ pub(crate) enum Model {
     Promote(Box<promote::Promote>),
     Alias(SetAlias),
     /// List the registered models, by name.
+    ///
+    /// With --data or --base, it names the versions that match, or whose earlier stages do.
     List {
         #[command(flatten)]
         length: Length,
         #[command(flatten)]
         user: UserFilter,
+        #[command(flatten)]
+        made_from: MadeFrom,
     },
-    /// Show the versions of a model with their scores, and the history of its aliases.
+    /// Show the versions of a model with their scores and provenance, and the history of its aliases.
     Show {
         /// A model, or one of its versions as NAME@2 or NAME@prod
         #[arg(value_name = "NAME[@VERSION]")]
@@ -70,7 +78,9 @@ impl Model {
             Self::Register(register) => register.run(context),
             Self::Promote(promote) => promote.run(context),
             Self::Alias(alias) => block_on(alias.run(context)),
-            Self::List { length, user } => block_on(list(context, length, &user)),
+            Self::List { length, user, made_from } => {
+                block_on(list(context, length, &user, &made_from))
+            }
             Self::Show { model, length } => block_on(show(context, &model, length)),
             Self::Transfer(transfer) => block_on(transfer.run(context)),
             Self::Remove(remove) => block_on(remove.run(context)),
@@ -92,15 +102,34 @@ fn require_version(ModelRef { name, choice }: &ModelRef) -> Result<(), Failure> 
         .hint(format!("write {name}@NUMBER, or {name}@latest for the newest")))
 }
 
-async fn list(context: &Context, length: Length, user: &UserFilter) -> Result<(), Failure> {
+async fn list(
+    context: &Context,
+    length: Length,
+    user: &UserFilter,
+    made_from: &MadeFrom,
+) -> Result<(), Failure> {
+    let filter = made_from.filter()?;
     let (client, output) = (context.client()?, &context.output);
     let (mut models, owner) = (Models(&client).list().await?, user.name(&client).await?);
     models.retain(|model| owner.as_ref().is_none_or(|owner| model.owner == *owner));
-    let all = models.len();
-    models.truncate(length.limit(output.mode).map_or(all, |limit| limit as usize));
-    output.show_list(&ModelList(&models), owner.is_some() && all == 0)?;
-    if models.len() < all {
-        output.note(&format!("{} more; `--all` lists every model", all - models.len()));
+    let limit = length.limit(output.mode).map_or(usize::MAX, |limit| limit as usize);
+    let all = if filter.is_empty() {
+        let shown = &models[..limit.min(models.len())];
+        output.show_list(&ModelList(shown), owner.is_some() && models.is_empty())?;
+        models.len()
+    } else {
+        let found = find_versions(&client, models, &filter).await?;
+        let models = &found.models[..limit.min(found.models.len())];
+        let shown = MatchingModels { models, numbers: &found.numbers };
+        output.show_list(&shown, found.models.is_empty())?;
+        if found.without_data > 0 {
+            let versions = quantity(found.without_data as u64, "other version");
+            output.note(&format!("the data files of {versions} are unknown"));
+        }
+        found.models.len()
+    };
+    if all > limit {
+        output.note(&format!("{} more; `--all` lists every model", all - limit));
     }
     Ok(())
 }
@@ -117,7 +146,8 @@ async fn show(context: &Context, model: &ModelRef, length: Length) -> Result<(),
     let is_cut = view.versions.len().max(view.history.len()) > limit;
     view.versions.truncate(limit);
     view.history.truncate(limit);
-    output.show(&ModelTables(&view))?;
+    let provenance = provenance_of_versions(&client, &view).await?;
+    output.show(&ModelDetails { view: &view, provenance: &provenance })?;
     for warning in model_warnings(&view) {
         output.warn(&sanitize_line(&warning));
     }

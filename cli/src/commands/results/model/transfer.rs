@@ -5,12 +5,10 @@ use fleetune_proto::client::registry::Models;
 use fleetune_proto::routes::messages::TransferModelRequest;
 use fleetune_shared::UserName;
 use fleetune_shared::registry::ModelName;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::output::to_json;
+use crate::output::{TransferredModel, to_json};
 
 /// Give the name of a model to another user, as an admin.
 ///
@@ -22,15 +20,6 @@ pub(crate) struct Transfer {
     /// Its new owner, a submitter or an admin
     #[arg(value_name = "USER")]
     owner: UserName,
-}
-
-/// `model transfer` prints this object.
-#[derive(Serialize, JsonSchema)]
-struct TransferredModel<'a> {
-    /// The model.
-    name: &'a str,
-    /// Its new owner.
-    owner: &'a str,
 }
 
 impl Transfer {
