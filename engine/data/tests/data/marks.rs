@@ -161,6 +161,18 @@ fn a_flag_keeps_its_row_out_of_training() {
 }
 
 #[test]
+fn the_count_of_a_file_includes_the_rows_that_are_left_out() {
+    let bench = Bench::new();
+    let row = |text: &str, train: bool| format!("{}\n", json!({"text": text, "train": train}));
+    let first = bench.file("a.jsonl", row("a", true) + &row("b", false) + &row("c", true));
+    let paths = [first, bench.file("b.jsonl", row("d", true))];
+    let loaded = bench.load_files(&paths, "").unwrap();
+    assert_eq!(loaded.len(), 3);
+    assert_eq!(loaded.file_rows(), [3, 1]);
+    assert_eq!(bench.load_files(&paths, "max_samples: 1").unwrap().file_rows(), [1, 0]);
+}
+
+#[test]
 fn stored_work_tells_of_the_flags_that_it_ignores() {
     let loaded = Bench::new().load_by(RowRules::Fourth, r#"{"text": "a", "train": false}"#, "");
     assert!(loaded.notes.concat().contains("on a row is ignored"), "{:?}", loaded.notes);
