@@ -72,6 +72,7 @@ pub trait JobSource: Sync {
 }
 
 /// Result that a job has used, and whose own job is still to be found.
+#[derive(Clone)]
 struct UsedResult {
     user: JobId,
     link: Link,
@@ -365,13 +366,37 @@ enum StageScores {
     Skipped,
 }
 
-/// Finds the stages behind `used`, the nearest first, and returns them in the order of their jobs.
-/// Each result is searched once, however many stages have used it.
+/// Record that describes a result which has both a job and a version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preferred {
+    Job,
+    Version,
+}
+
+/// Returns the stages behind `used`, in the order of their jobs. A job has newer scores than its
+/// version, but the version also knows the stages before it whose jobs have been removed since.
 async fn earlier_stages<J: JobSource>(
     jobs: &J,
     used: Vec<UsedResult>,
     scores: StageScores,
 ) -> Result<Vec<Stage>, J::Error> {
+    let (of_jobs, has_gap) = find_stages(jobs, used.clone(), scores, Preferred::Job).await?;
+    if !has_gap || of_jobs.is_empty() {
+        return Ok(of_jobs);
+    }
+    let (of_versions, _) = find_stages(jobs, used, scores, Preferred::Version).await?;
+    Ok(if of_versions.len() > of_jobs.len() { of_versions } else { of_jobs })
+}
+
+/// Finds the stages behind `used`, the nearest first, and also returns whether one is missing.
+/// Each result is searched once, however many stages have used it.
+async fn find_stages<J: JobSource>(
+    jobs: &J,
+    used: Vec<UsedResult>,
+    scores: StageScores,
+    preferred: Preferred,
+) -> Result<(Vec<Stage>, bool), J::Error> {
+    let mut has_gap = false;
     let mut open = VecDeque::from(used);
     let mut seen = BTreeSet::new();
     let mut found: Vec<(JobId, Stage)> = Vec::new();
@@ -380,10 +405,17 @@ async fn earlier_stages<J: JobSource>(
         if !seen.insert(result.link.content.clone()) {
             continue;
         }
-        let Some(job) = result.maker(jobs).await? else {
+        let maker = result.maker(jobs).await?;
+        let registered = if maker.is_none() || preferred == Preferred::Version {
+            result.registered_stages(jobs).await?
+        } else {
+            Vec::new()
+        };
+        // A version without earlier stages knows no more than its job.
+        let Some(job) = maker.filter(|_| registered.len() < 2) else {
+            has_gap |= registered.is_empty();
             // No job has the number 0, so these stages come first.
-            found
-                .extend(result.registered_stages(jobs).await?.into_iter().map(|it| (JobId(0), it)));
+            found.extend(registered.into_iter().map(|it| (JobId(0), it)));
             continue;
         };
         let (card, used) = match scores {
@@ -397,7 +429,7 @@ async fn earlier_stages<J: JobSource>(
     }
     found.truncate(STAGES_MAX);
     found.sort_by_key(|(id, _)| *id);
-    Ok(found.into_iter().map(|(_, stage)| stage).collect())
+    Ok((found.into_iter().map(|(_, stage)| stage).collect(), has_gap))
 }
 
 /// Gives the card of a merge the recipe and the scores of its adapter, if that stage is known.

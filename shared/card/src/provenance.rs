@@ -1,7 +1,8 @@
 //! What made a result, as a value and as a section of its card.
 
-use fleetune_shared::InputRole;
+use fleetune_shared::earlier_stage::job_number_in;
 use fleetune_shared::provenance::{BaseRevision, DataFileDigest, Provenance, RunProvenance};
+use fleetune_shared::{InputRole, JobRef};
 use serde_json::{Value, json};
 
 use crate::card::{HashedFile, ModelCard, Stage};
@@ -47,7 +48,7 @@ pub(crate) fn run(card: &ModelCard, stages: &[Stage]) -> RunProvenance {
 }
 
 /// Names the result whose weights a link of `card` stands for, if it stands for any. A version
-/// outlives its job, and a job's number is safer than a name such as `job:last`.
+/// outlives its job, and a name such as `job:last` may mean another job by now.
 fn parent(card: &ModelCard, link: &Link, stages: &[Stage]) -> Option<String> {
     let made = stages.iter().find(|stage| stage.content == link.content).map(|stage| &stage.card);
     let has_weights = matches!(link.role, InputRole::Adapter | InputRole::Model);
@@ -61,7 +62,8 @@ fn parent(card: &ModelCard, link: &Link, stages: &[Stage]) -> Option<String> {
     {
         return Some(format!("job:{id}"));
     }
-    let name = written.or_else(|| made.map(|it| it.name.as_str()));
+    let is_fixed = |name: &&str| JobRef::prefixed(name).is_none() || job_number_in(name).is_some();
+    let name = written.filter(is_fixed).or_else(|| made.map(|it| it.name.as_str()));
     Some(name.filter(|it| !it.is_empty()).unwrap_or("an earlier result").to_owned())
 }
 

@@ -63,13 +63,47 @@ impl JobSource for Fleet {
 
 impl Fleet {
     fn card(&self, id: u64) -> ModelCard {
-        let job = self.0.iter().find(|job| job.id.0 == id).unwrap();
-        let job = job.clone().with_derived_status();
-        let card = pin!(job_card(self, &job, job.artifact.as_ref().unwrap()));
-        match card.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(card) => card.unwrap(),
-            Poll::Pending => panic!("nothing waits"),
-        }
+        card_in(self, self.0.iter().find(|job| job.id.0 == id).unwrap())
+    }
+}
+
+/// Jobs, and one version with the hash of its weights.
+struct WithVersion(Fleet, BlobHash, ModelCard);
+
+impl JobSource for WithVersion {
+    type Error = ();
+
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, ()> {
+        self.0.readable(ids).await
+    }
+
+    async fn steps(&self, id: JobId) -> Result<Vec<StepMetrics>, ()> {
+        self.0.steps(id).await
+    }
+
+    async fn read(&self, file: &ArtifactFile) -> Result<Vec<u8>, ()> {
+        self.0.read(file).await
+    }
+
+    async fn maker(&self, files: Vec<BlobHash>, before: JobId) -> Result<Option<JobId>, ()> {
+        self.0.maker(files, before).await
+    }
+
+    async fn merges(&self, adapter: JobId) -> Result<Vec<JobId>, ()> {
+        self.0.merges(adapter).await
+    }
+
+    async fn registered(&self, files: Vec<BlobHash>) -> Result<Option<ModelCard>, ()> {
+        Ok((files == [self.1]).then(|| self.2.clone()))
+    }
+}
+
+fn card_in(jobs: &impl JobSource<Error = ()>, job: &JobView) -> ModelCard {
+    let job = job.clone().with_derived_status();
+    let card = pin!(job_card(jobs, &job, job.artifact.as_ref().unwrap()));
+    match card.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(card) => card.unwrap(),
+        Poll::Pending => panic!("nothing waits"),
     }
 }
 
@@ -324,4 +358,33 @@ fn a_merge_has_the_data_of_its_adapter_and_that_as_its_parent() {
     let provenance = fleet().card(4).provenance();
     assert_eq!((provenance.own.job, provenance.own.parents), (Some(4), vec!["job:3".to_owned()]));
     assert_eq!(provenance.own.data[0].name, "rows-00000.jsonl");
+}
+
+#[test]
+fn a_version_supplies_the_removed_stages_before_a_job_that_still_exists() {
+    let stage = |id: u8, parent: &str| {
+        let (name, adapter) = (format!("{id}.csv"), adapter(id - 1));
+        let keys = format!("init_adapter: {parent}\ndataset_name: {name}");
+        job(id, "train", &keys, &[adapter, data(&name, 100 + id)])
+    };
+    let first = job(1, "train", "dataset_name: 1.csv", &[data("1.csv", 101)]);
+    let mut fleet = Fleet(vec![first, stage(2, "job:1")]);
+    let weights = BlobHash([2; 32]);
+    let version = without_other_hashes(fleet.card(2), &[weights].into());
+    fleet.0.remove(0);
+    let card = card_in(&WithVersion(fleet, weights, version), &stage(3, "model:geo@1"));
+    let provenance = card.provenance();
+    let files = Vec::from_iter(provenance.earlier_stages.iter().map(|it| it.data[0].name.as_str()));
+    assert_eq!(files, ["1.csv", "2.csv"]);
+    assert_eq!(provenance.own.parents, ["model:geo@1"]);
+    assert_eq!(provenance.earlier_stages[1].parents, ["job:1"]);
+}
+
+#[test]
+fn a_removed_parent_is_not_given_a_name_that_moves() {
+    for (written, shown) in [("job:last", "an earlier result"), ("job:1", "job:1")] {
+        let keys = format!("init_adapter: {written}\ndataset_name: d");
+        let card = Fleet(vec![job(2, "train", &keys, &[adapter(1)])]).card(2);
+        assert_eq!(card.provenance().own.parents, [shown]);
+    }
 }
