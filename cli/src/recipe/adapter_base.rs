@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{ModelRef, ModelVersion, is_tensor_file, names_stored_weights};
-use fleetune_shared::{ArtifactKind, BlobHash, JobRef};
+use fleetune_shared::{ArtifactKind, BlobHash, InputSlot, JobRef};
 
 use super::base_files::{announce_download, local_copy, stored_base};
 use super::folders::{is_there, path_in};
@@ -23,7 +24,7 @@ use super::of_job::recipe_of;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, Selector, Version, base_files, version_of_base};
-use crate::model_card::read_card;
+use crate::model_card::{card_of_version, read_card};
 use crate::output::sanitize_line;
 
 /// Base model of a command.
@@ -207,7 +208,10 @@ pub(super) async fn inherit_base(
         return Err(Failure::new("recipe", "the values of `init_adapter` have different bases")
             .hint("run one sweep for each base"));
     }
-    let (name, base) = first.base(context, folder, files).await?;
+    let (name, mut base) = first.base(context, folder, files).await?;
+    if base.commit.is_none() {
+        base.commit = Box::pin(first.base_commit(context, &name)).await?;
+    }
     recipe.model_name_or_path = Some(name);
     Ok(Some(base))
 }
@@ -290,6 +294,21 @@ impl Named {
         };
         let tensors = files.iter().filter(|file| is_tensor_file(file.name.as_str()));
         self.is_adapter().then(|| tensors.map(|file| file.blob).collect())
+    }
+
+    /// Returns the commit of the hub that the fleet has recorded for an adapter's base `name`.
+    async fn base_commit(&self, context: &Context, name: &str) -> Result<Option<String>, Failure> {
+        Ok(match self {
+            Self::Job(weights) => {
+                let commit = JobInputs(&weights.job.inputs).commit(&InputSlot::Model, name);
+                commit.flatten().map(Into::into)
+            }
+            Self::Version(version) => {
+                let card = card_of_version(&context.client()?, version).await?;
+                card.and_then(|card| Some(card.bases().first()?.name_and_revision().1?.to_owned()))
+            }
+            Self::Local(_) => None,
+        })
     }
 
     /// Returns the local path of a whole model, or of any weights of the fleet.

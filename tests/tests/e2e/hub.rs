@@ -451,3 +451,25 @@ fn a_job_starts_from_the_result_of_another() {
         serde_json::from_str(&read("report.json").expect("a report")).expect("JSON");
     assert_eq!(report["steps"], 2);
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_inherited_base_keeps_its_revision() {
+    let mut fleet = Sandbox::new(PROGRAM);
+    fleet.start_agent("one", "8 GiB");
+    let user = User::of(&fleet);
+    let commit = user.hub.put("lab/tiny", &hub_files(&small_model()));
+    user.recipe("lab/tiny", "dataset_name: lab/talks");
+    user.json("submit recipe.yaml --wait");
+    user.json("model register 1 tone");
+    for (id, parent) in [(2, "job:1"), (3, "model:tone@1")] {
+        let recipe = format!("init_adapter: {parent}\ndataset_name: lab/talks\nmax_steps: 2\n");
+        user.write("more.yaml", recipe);
+        user.json("submit more.yaml");
+        let provenance = &user.json(&format!("job show {id}"))["provenance"];
+        assert_eq!(provenance["bases"], json!([{"name": "lab/tiny", "revision": commit}]));
+        assert_eq!(provenance["parents"], json!([parent]));
+    }
+    let found = user.json(&format!("job list --all --base lab/tiny@{commit}"));
+    assert_eq!(found.as_array().expect("a list").len(), 3);
+}
