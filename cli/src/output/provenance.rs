@@ -4,7 +4,7 @@ use fleetune_shared::provenance::{
     BaseRevision, DIGEST_DIGITS_MIN, DataFileDigest, Provenance, RunProvenance,
 };
 
-use super::text::counted;
+use super::text::quantity;
 use super::{Section, sanitize_line};
 
 pub(crate) const PROVENANCE: Section = Section::of::<Provenance>("### Provenance");
@@ -34,7 +34,7 @@ fn base_line(BaseRevision { name, revision }: &BaseRevision) -> String {
 }
 
 fn file_line(DataFileDigest { role, name, digest, rows }: &DataFileDigest) -> String {
-    let rows = rows.map(|rows| format!(", {}", counted(rows, "row"))).unwrap_or_default();
+    let rows = rows.map(|rows| format!(", {}", quantity(rows, "row"))).unwrap_or_default();
     format!("{name} ({role}{rows}, digest {digest:.DIGEST_DIGITS_MIN$})")
 }
 
@@ -48,4 +48,16 @@ fn stage_lines(run: &RunProvenance) -> Vec<String> {
         return vec![title];
     }
     run.data.iter().map(|file| format!("{title}: {}", file_line(file))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rows_of_a_file_are_not_rounded() {
+        let (role, name, digest) = ("training".into(), "a.csv".into(), "ab".repeat(32));
+        let line = file_line(&DataFileDigest { role, name, digest, rows: Some(12_345) });
+        assert_eq!(line, "a.csv (training, 12,345 rows, digest abababababab)");
+    }
 }

@@ -120,8 +120,7 @@ async fn list(
     } else {
         let found = find_versions(&client, models, &filter).await?;
         let models = &found.models[..limit.min(found.models.len())];
-        let shown = MatchingModels { models, numbers: &found.numbers };
-        output.show_list(&shown, found.models.is_empty())?;
+        output.show(&MatchingModels { models, numbers: &found.numbers })?;
         if found.without_data > 0 {
             let versions = quantity(found.without_data as u64, "other version");
             output.note(&format!("the data files of {versions} are unknown"));
