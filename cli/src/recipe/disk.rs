@@ -190,8 +190,7 @@ impl RecipeOnDisk {
         output: &Output,
     ) -> Result<(), Failure> {
         let Some(own) = own.filter(|_| !self.chooses_tools()) else { return Ok(()) };
-        let task = self.file.task.unwrap_or_default();
-        if matches!(task, Task::Sft | Task::Grpo | Task::Rloo | Task::Generate) {
+        if self.file.uses_tools_if_any() {
             let asker = if is_job { Asker::Recipe(&self.folder) } else { Asker::ThisMachine };
             if let CodeSource::Job(files) = own.code_for(asker)? {
                 self.tools.files.clone_from(files);
@@ -204,8 +203,9 @@ impl RecipeOnDisk {
                 file.max_tool_calling_iterations.or(max_tool_calling_iterations);
             let text = format!("with the tools of {}; `tools: []` leaves them out", own.of);
             output.note(&sanitize_line(&text));
+        } else if self.file.passes_tools_on() {
+            self.tools.own = Some(own);
         }
-        self.tools.own = Some(own);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use crate::Failure;
 /// What a recipe that names no tools has of earlier ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InheritedTools {
-    /// Those of the weights that it starts from.
+    /// Those of the weights that it starts from, if it only passes them on.
     pub(super) own: Option<OwnTools>,
     /// Their files, if the recipe has got them from the coordinator.
     pub(super) files: Vec<Input>,

@@ -108,12 +108,10 @@ fn a_result_keeps_its_schemas_and_is_read_with_the_template_of_its_training() {
     assert_eq!(result.tool_schemas(), [schema()]);
     assert_eq!(result.difference(&plain), Some("set of tools"));
 
-    let toolless = saved(&result.clone().without_inherited_tools());
+    let toolless = saved(&result.clone().without_tools());
     let toolless = read(base.path(), Some(toolless.path()));
     assert!(toolless.knows_tools() && toolless.tool_schemas().is_empty());
-    let own = result.clone().with_tools(&[schema()]).without_inherited_tools();
-    assert_eq!(own.tool_schemas(), [schema()]);
-    assert!(!plain.clone().without_inherited_tools().knows_tools());
+    assert!(!plain.clone().without_tools().knows_tools());
 
     let later = saved(&result.with_tools_of_rows());
     assert_eq!(read(base.path(), Some(later.path())).tool_schemas(), [schema()]);

@@ -139,7 +139,7 @@ pub(crate) fn with_all_rows(
             format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
         of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
         let format = format.map(|it| if data.has_tools() { it.with_tools_of_rows() } else { it });
-        let drops_tools = recipe.keys().tools.is_some() && recipe.tools().is_none();
+        let drops_tools = recipe.tools().is_none() && !recipe.keys().passes_tools_on();
         let format = format.map(|it| if drops_tools { it.without_tools() } else { it });
         Ok((format.map(|format| format.with(of_rows)), data))
     };
@@ -248,9 +248,8 @@ fn resolve(
 /// Returns the files that keep the format in every checkpoint and in the result.
 pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
     let adds_tokens = recipe.keys().adds_tokens();
-    let format = format.cloned().map(ModelFormat::without_inherited_tools);
     let files = format.map(|format| match recipe.vision() {
-        Some(_) => format.keeping_image_settings().files(adds_tokens),
+        Some(_) => format.clone().keeping_image_settings().files(adds_tokens),
         None => format.files(adds_tokens),
     });
     Ok(files.transpose()?.unwrap_or_default())

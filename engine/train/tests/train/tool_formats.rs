@@ -35,3 +35,35 @@ fn a_result_saves_the_tools_of_its_recipe_and_knows_those_of_its_rows() {
     assert_eq!(saved(json!({"messages": messages, "tools": schemas}), false), json!([]));
     assert_eq!(saved(json!({"messages": messages}), false), Value::Null);
 }
+
+#[test]
+fn a_training_from_preferences_keeps_the_earlier_schemas_unless_it_names_no_tools() {
+    let lookup = toolbox(LOOKUP, false, None);
+    let schemas = json!(lookup.description().schemas);
+    let turn = |role: &str, text: &str| json!([{"role": role, "content": text}]);
+    let (prompt, reply) = (turn("user", "Hello."), turn("assistant", "Hello."));
+    let chat = json!({"messages": [prompt[0], reply[0]]});
+    let pair = json!({"prompt": prompt, "chosen": reply, "rejected": turn("assistant", "11")});
+    let train = |mut keys: Value, row: &Value, earlier: Option<&Scenario>| {
+        (keys["dataset_format"], keys["max_steps"], keys["r"]) = (Value::Null, json!(1), json!(2));
+        keys["init_adapter"] = json!(earlier.map(|_| "first"));
+        let mut run = Scenario::new(&fixture("tools/model"), Path::new(""), keys);
+        let rows = run.out.path().join("rows.jsonl");
+        fs::write(&rows, row.to_string()).unwrap();
+        run.order.data = rows.into();
+        run.order.init_adapter = earlier.map(|it| it.order.out.clone());
+        let tools = earlier.is_none().then_some(&lookup);
+        train_with(&run.order, &KnownHashes::default(), tools, &mut Watch::default()).unwrap();
+        run
+    };
+    let first = train(json!({"tools": ["lookup.py:lookup"]}), &chat, None);
+    for (keys, row, expected) in [
+        (json!({"task": "dpo"}), &pair, schemas),
+        (json!({"task": "dpo", "tools": []}), &pair, json!([])),
+        (json!({"task": "sft"}), &chat, json!([])),
+    ] {
+        let run = train(keys.clone(), row, Some(&first));
+        let format = ModelFormat::resolve(&run.order.model, Some(&run.order.out), None).unwrap();
+        assert_eq!(format.prompting_json()["tools"], expected, "{keys}");
+    }
+}

@@ -202,16 +202,7 @@ impl ModelFormat {
         self
     }
 
-    /// Returns the format that a training saves. It has no inherited schemas, because no row got them.
-    #[must_use]
-    pub fn without_inherited_tools(mut self) -> Self {
-        if let (None, Some(inherited)) = (&self.tools, &mut self.prompting.tools) {
-            inherited.clear();
-        }
-        self
-    }
-
-    /// Returns the format of a run that has chosen to have no tools. Its result saves no inherited schemas.
+    /// Returns the format of a run without tools, whose result saves no inherited schemas.
     #[must_use]
     pub fn without_tools(mut self) -> Self {
         self.prompting.tools.iter_mut().for_each(Vec::clear);

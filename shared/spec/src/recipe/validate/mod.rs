@@ -106,7 +106,7 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
         method,
         keys: file,
     };
-    tools::check_used(rules, &recipe.keys, recipe.tools.as_deref(), &recipe.evaluation)?;
+    tools::check_used(rules, &recipe.keys, recipe.tools.as_deref())?;
     Ok(recipe)
 }
 

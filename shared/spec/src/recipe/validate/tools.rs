@@ -7,7 +7,7 @@ use super::range::{Rules, refuse};
 use super::rewards::options::{Options, describe};
 use super::rewards::python_with_files;
 use crate::recipe::settings::tools::{TOOL_TIMEOUT, TOOLS_MAX, Tool, ToolSettings};
-use crate::recipe::{Evaluation, FinetuningTask as Task, Keep, RecipeError, RecipeKeys};
+use crate::recipe::{FinetuningTask as Task, Keep, RecipeError, RecipeKeys};
 
 const FUNCTIONS: &str = "tools";
 const ENVIRONMENT: &str = "environment_factory";
@@ -71,6 +71,30 @@ impl ToolKeys {
     }
 }
 
+impl RecipeKeys {
+    /// Returns whether the run would use tools. A training from preferences does so only for the answers of its
+    /// validation.
+    #[must_use]
+    pub fn uses_tools_if_any(&self) -> bool {
+        match self.task.unwrap_or_default() {
+            Task::Sft | Task::Grpo | Task::Rloo | Task::Generate => true,
+            Task::Dpo | Task::Kto | Task::Orpo | Task::Cpo | Task::Simpo => {
+                self.eval_tasks.is_some() || self.has_scorers()
+            }
+            Task::Reward | Task::OnlineDpo | Task::Ppo | Task::Loop => false,
+        }
+    }
+
+    /// Returns whether the result keeps the tools of the weights that the run starts from, although the run has no
+    /// use for them. A reward model makes no calls.
+    #[must_use]
+    pub fn passes_tools_on(&self) -> bool {
+        !self.uses_tools_if_any()
+            && !ToolKeys::of(self).names_tools()
+            && self.task != Some(Task::Reward)
+    }
+}
+
 /// Gives equal settings equal keys, however they were written.
 impl From<&ToolSettings> for ToolKeys {
     fn from(settings: &ToolSettings) -> Self {
@@ -120,11 +144,8 @@ pub(super) fn check_used(
     rules: Rules,
     file: &RecipeKeys,
     tools: Option<&ToolSettings>,
-    evaluation: &Evaluation,
 ) -> Result<(), RecipeError> {
-    let task = file.task.unwrap_or_default();
-    let is_unused = evaluation.tasks.is_none()
-        && matches!(task, Task::Dpo | Task::Kto | Task::Orpo | Task::Cpo | Task::Simpo);
+    let is_unused = !file.uses_tools_if_any();
     let keys = tools.into_iter().flat_map(ToolSettings::entries).map(|(key, _)| (key, is_unused));
     let when =
         "for this `task` without `eval_tasks` or `scorers`, since no completion would call a tool";

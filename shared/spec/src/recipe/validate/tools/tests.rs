@@ -51,6 +51,22 @@ fn an_empty_list_means_no_tools() {
 }
 
 #[test]
+fn a_run_uses_earlier_tools_or_passes_them_on_or_drops_them() {
+    for (more, expected) in [
+        ("task: sft", [true, false]),
+        ("task: dpo\nscorers: [json]", [true, false]),
+        ("task: dpo\neval_tasks: t", [true, false]),
+        ("task: dpo", [false, true]),
+        ("task: ppo", [false, true]),
+        ("task: dpo\ntools: []", [false, false]),
+        ("task: reward", [false, false]),
+    ] {
+        let keys = keys(more);
+        assert_eq!([keys.uses_tools_if_any(), keys.passes_tools_on()], expected, "{more}");
+    }
+}
+
+#[test]
 fn an_environment_takes_the_place_of_rewards() {
     let game = "environment_factory: env.py:Game\ntest_split_size: 2";
     for (more, metric) in [
