@@ -76,7 +76,7 @@ impl OwnTools {
     }
 
     /// Returns the flags that name them, quoted for a shell, if their keys are known.
-    pub(crate) fn flags(&self) -> Option<String> {
+    fn flags(&self) -> Option<String> {
         let flag = |name: &str, entry: &Value| {
             let text = entry.as_str().map_or_else(|| entry.to_string(), str::to_owned);
             format!("--{name} {}", shell_words::quote(&text))

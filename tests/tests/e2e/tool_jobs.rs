@@ -85,6 +85,7 @@ fn a_local_evaluation_has_the_tools_of_its_flags_or_its_recipe() {
         &format!("eval out {ROWS}"),
         &format!("generate out {ROWS} --out rows.jsonl"),
         "chat out",
+        "data check rl/later.yaml",
         "train rl/later.yaml --out later --device cpu",
     ] {
         lab.run(command, 1, UNNAMED);

@@ -141,7 +141,8 @@ fn an_environment_alone_gives_samples_and_its_removal_is_explained() {
 
     lab.run("answers 1", 1, "`fleetune job show 1 --verbose` and the web UI show samples");
     let init = "init job:1 questions.jsonl --set task=grpo --out -";
-    lab.run(init, 0, "add --environment-factory lookup.py:Shelf");
+    lab.run(init, 1, "its training had --environment-factory lookup.py:Shelf");
+    lab.run(&format!("{init} --no-tools"), 0, "");
 
     lab.run("merge 1 --fleet --wait", 0, "");
     lab.run("adapters remove 1 --yes", 0, "");

@@ -84,6 +84,7 @@ impl Check {
         disk.change(&self.set.changes()?, &context.output)?;
         disk.file.require_standalone().map_err(Failure::usage)?;
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
+        block_on_to_the_end(disk.inherit_tools(context, false))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         planned.whole_text.iter().for_each(|text| context.output.note(&text.note()));
         let order = planned.order(PathBuf::new(), Device::Cpu)?;

@@ -13,7 +13,6 @@ mod choice;
 mod column_args;
 mod columns;
 mod draft;
-mod earlier_tools;
 mod evaluations;
 mod first_rows;
 mod fit;
@@ -219,7 +218,9 @@ impl Init {
             }
         };
         planned.python_warnings().iter().for_each(|notice| output.notice(notice));
-        earlier_tools::notice(context, &draft.written()?)?.iter().for_each(|it| output.notice(it));
+        // Only the rows tell the task, and so whether its lengths lack the schemas of earlier tools.
+        disk.file = draft.written()?;
+        block_on_to_the_end(disk.inherit_tools(context, false))?;
         let fit = |draft: &mut Draft, rows: &rows::Rows| {
             let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(rows));
             run::describe(draft, &planned.spec, &target, rows, rows_per_step)
