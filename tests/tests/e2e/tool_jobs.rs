@@ -157,6 +157,7 @@ fn later_jobs_have_the_tools_of_a_version_after_its_job_is_gone() {
     assert_eq!(scores(&lab, "model:shop@1 --fleet --wait"), json!([1.0, 1.0]));
     lab.run(&format!("generate model:shop@1 {ROWS} --fleet --out rows.jsonl"), 0, "1.0 calls");
     recipe(&lab, "later", &json!({"tools": null, "init_adapter": "model:shop@1"}));
+    lab.run("submit rl/later.yaml --dry-run", 0, "neither tries them nor counts their schemas");
     let stages = json!({
         "later": {"recipe": "rl/later.yaml"},
         "test": {"eval": "questions.jsonl", "of": "later", "no_base": true},

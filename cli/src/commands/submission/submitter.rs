@@ -54,6 +54,8 @@ const WEIGHTS_LEFT_OUT: &str = "the dry run leaves out the base's weight files, 
 
 const SCHEMAS_LEFT_OUT: &str = "a submission runs no Python, so its check leaves the schemas of the \
     tools out of the prompts; --dry-run counts them";
+const STORED_TOOLS_LEFT_OUT: &str = "stored tools run only on an agent, so this check neither \
+    tries them nor counts their schemas";
 
 /// Part of the preflight that this machine lacks the files for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,8 +155,14 @@ impl Submitter {
             self.unchecked = self.unchecked.max(Unchecked::Weights);
             self.checker.add_outline(&run.model.path, run.recipe.model.clone());
         }
-        let toolbox =
-            if run.has_stored_tools() { None } else { self.start_tools(&run.recipe, &run.folder)? };
+        let toolbox = if run.has_stored_tools() {
+            if self.warned.insert(STORED_TOOLS_LEFT_OUT.into()) {
+                self.output.note(STORED_TOOLS_LEFT_OUT);
+            }
+            None
+        } else {
+            self.start_tools(&run.recipe, &run.folder)?
+        };
         let has_started = toolbox.is_some();
         set_preflight_toolbox(&mut self.checker.preflight, toolbox);
         let checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?)?;
