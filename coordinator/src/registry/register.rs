@@ -37,6 +37,9 @@ pub(crate) async fn register(
     let mut draft = drafted(coordinator, caller, (&name, &editor), source, note).await?;
     if disclose_tools {
         draft.disclose_tools(caller)?;
+    } else if let Some(tools) = &mut draft.version.tools {
+        // A copy would keep the code open after its owner has removed the original.
+        tools.is_disclosed = false;
     }
     let (request_id, version) = (request.clone(), Box::new(draft.version.clone()));
     let change = RegistryChange::Register {

@@ -162,6 +162,9 @@ async fn the_code_of_tools_stays_with_its_owner_until_that_user_discloses_it() {
     register(&ann, "open", "model:qtype@1", true).await.unwrap();
     assert!(tools(&bob, "open").await.is_some());
     assert!(download().await.is_ok());
+
+    register(&ann, "closed", "model:open@1", false).await.unwrap();
+    assert_eq!(tools(&bob, "closed").await, None);
 }
 
 #[tokio::test]
