@@ -130,6 +130,9 @@ pub struct RegisterSpec {
     /// version is known to be worse.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<StageGate>,
+    /// Direction of a score in the tests of the result, by the recipe that their scorers come from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<ScoreGoal>,
 }
 
 /// Gate of a stage that registers a result.
@@ -143,7 +146,7 @@ pub struct StageGate {
 }
 
 /// Stages that evaluate both versions on one file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GateStages {
     /// Condition on that file.
@@ -152,9 +155,6 @@ pub struct GateStages {
     pub candidate: u32,
     /// Index of the stage that evaluates the version with the alias.
     pub incumbent: u32,
-    /// Direction of a score, by the recipe that the scorers come from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub goal: Option<ScoreGoal>,
 }
 
 /// Phase of a pipeline.

@@ -192,7 +192,9 @@ impl Promotion {
 impl fmt::Display for GateTest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let data = &self.data;
-        let Some(ScoreChange { score, direction, before, after, gain, rows, p_value }) = &self.change else {
+        let Some(ScoreChange { score, direction, before, after, gain, rows, p_value }) =
+            &self.change
+        else {
             let why = self.obstacle.as_deref().unwrap_or_default();
             return write!(f, "not comparable on {data}: {why}");
         };

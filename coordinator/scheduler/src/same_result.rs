@@ -104,7 +104,8 @@ pub(crate) fn tests_origin_of(job: &Job, spec: &JobSpec, version: &ModelVersion)
         return false;
     }
     let Work::Eval(done) = job.spec.to_spec().work else { return false };
-    as_test_of_origin((spec, &version.prompts), (&done, inputs)).is_some_and(|it| does_work_of(job, &it))
+    as_test_of_origin((spec, &version.prompts), (&done, inputs))
+        .is_some_and(|it| does_work_of(job, &it))
 }
 
 /// Returns whether a job has failed by its input or its memory, so that its checkpoint would lead to the same failure.

@@ -90,7 +90,9 @@ async fn register_result(
             Some(gate) => {
                 gated(coordinator, &caller, candidate, (alias, gate.from), tests.clone()).await?
             }
-            None => by_stored_tests(coordinator, &caller, candidate, alias).await?,
+            None => {
+                by_stored_tests(coordinator, &caller, candidate, alias, stage.goal.clone()).await?
+            }
         });
     }
     let result =

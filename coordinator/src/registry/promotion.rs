@@ -11,7 +11,7 @@ use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_shared::registry::{
     Alias, GATE_TESTS_MAX, GateDecision, GateDemand, GateJobs, GateTest, ModelName, ModelVersion,
-    PromoteRequest, Promotion, PromotionOutcome, TestScores, VersionId,
+    PromoteRequest, Promotion, PromotionOutcome, ScoreGoal, TestScores, VersionId,
 };
 use fleetune_shared::{Artifact, JobId};
 
@@ -93,7 +93,9 @@ pub(super) async fn gated(
     };
     let jobs = views::read_again(coordinator, caller, read).await??;
     let tests: Vec<GateTest> = with_answers(coordinator, move |files| {
-        jobs.iter().map(|(demand, criterion, pair)| test(files, *demand, criterion, pair.each_ref())).collect()
+        jobs.iter()
+            .map(|(demand, criterion, pair)| test(files, *demand, criterion, pair.each_ref()))
+            .collect()
     })
     .await?;
     Ok(GateDecision { alias, from, tests })
@@ -105,6 +107,7 @@ pub(super) async fn by_stored_tests(
     caller: &Caller,
     (name, candidate): (&ModelName, &ModelVersion),
     alias: Alias,
+    goal: Option<ScoreGoal>,
 ) -> Result<GateDecision, Error> {
     let known = coordinator.state(|state| {
         let model = Registry::of(state).model(name).ok()?;
@@ -114,7 +117,7 @@ pub(super) async fn by_stored_tests(
         let kept = equal.and_then(|it| model.version(it)).map_or(&[][..], |it| &it.tests[..]);
         let own = TestScores::kept(kept, candidate.tests.clone());
         let incumbent = model.version(from)?;
-        Some((from, Criterion::of(None, [candidate, incumbent]), [own, incumbent.tests.clone()]))
+        Some((from, Criterion::of(goal, [candidate, incumbent]), [own, incumbent.tests.clone()]))
     });
     let Some((from, criterion, scores)) = known else {
         return Ok(GateDecision { alias, from: None, tests: Vec::new() });
@@ -234,6 +237,9 @@ mod tests {
         let after = |error| if_tested(Err(error), [JobId(1), JobId(2)]);
         assert!(matches!(after(BlobError::Missing(BlobHash([1; 32])).into()), Ok(None)));
         assert!(matches!(after(Error::Invalid("no JSON".into())), Ok(None)));
-        assert!(matches!(after(Error::Unavailable("no member".into())), Err(Error::Unavailable(_))));
+        assert!(matches!(
+            after(Error::Unavailable("no member".into())),
+            Err(Error::Unavailable(_))
+        ));
     }
 }

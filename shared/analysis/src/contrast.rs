@@ -73,8 +73,11 @@ impl Contrast {
     /// none, or if different scorers have that name.
     pub fn paired_values(own: &Answers, other: &Answers, name: &str) -> Option<[f64; 2]> {
         let (own, other) = (Score::named(own, name).ok()?, Score::named(other, name).ok()?);
-        let is_scored = |(row, partner): &(&Row, &Row)| own.value_of(row).is_some() && other.value_of(partner).is_some();
-        let pairs: (Vec<&Row>, Vec<&Row>) = own.answers.pairs(other.answers).filter(is_scored).unzip();
+        let is_scored = |(row, partner): &(&Row, &Row)| {
+            own.value_of(row).is_some() && other.value_of(partner).is_some()
+        };
+        let pairs: (Vec<&Row>, Vec<&Row>) =
+            own.answers.pairs(other.answers).filter(is_scored).unzip();
         let terms = Score::terms(&[(&own, &pairs.0), (&other, &pairs.1)])?;
         (!pairs.0.is_empty()).then(|| terms.halves())
     }

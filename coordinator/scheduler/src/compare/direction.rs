@@ -51,7 +51,8 @@ impl Directions {
     pub fn unusual_goal(&self) -> Option<ScoreGoal> {
         let (metric, is_higher_better) = self.stated.as_ref()?;
         let direction = if *is_higher_better { SweepGoal::Maximize } else { SweepGoal::Minimize };
-        (direction != Ranking::by(metric).goal).then(|| ScoreGoal { score: MainScore::of_training(metric), direction })
+        (direction != Ranking::by(metric).goal)
+            .then(|| ScoreGoal { score: MainScore::of_training(metric), direction })
     }
 
     /// Returns whether higher values of `score` are better, as they always are for verdicts.

@@ -96,7 +96,7 @@ pub fn usual_goal(name: &str) -> SweepGoal {
 }
 
 /// Returns a value with a sign that makes lower better.
-pub(super) fn cost(goal: SweepGoal, value: f64) -> f64 {
+pub(crate) fn cost(goal: SweepGoal, value: f64) -> f64 {
     match goal {
         SweepGoal::Minimize => value,
         SweepGoal::Maximize => -value,

@@ -34,6 +34,7 @@ mod tests;
 pub use self::csv::{csv_table, to_csv};
 pub use comparable::name_jobs;
 pub use contest::{Contender, Contest};
+pub(crate) use metrics::cost;
 pub use metrics::usual_goal;
 pub use order::UnknownColumn;
 pub use report::{

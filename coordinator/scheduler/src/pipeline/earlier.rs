@@ -120,12 +120,14 @@ pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec) -> StartMode<'a> {
 /// when further equal jobs end, so later stages are reused too.
 fn complete_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let of_named = spec.evaluation().filter(|it| it.result_of.is_none());
-    let version = of_named.and_then(|_| Registry::of(state).with_weights(&WeightsKey::of_inputs(&spec.inputs)));
+    let version = of_named
+        .and_then(|_| Registry::of(state).with_weights(&WeightsKey::of_inputs(&spec.inputs)));
     let is_done = |id: &JobId| {
         state.job(*id).is_some_and(|job| {
             job.has_result()
                 && job.ending() == Some(Ending::Complete)
-                && (does_work_of(job, spec) || version.is_some_and(|it| tests_origin_of(job, spec, it)))
+                && (does_work_of(job, spec)
+                    || version.is_some_and(|it| tests_origin_of(job, spec, it)))
         })
     };
     match spec.work {

@@ -47,7 +47,7 @@ fn due(state: &State, pipeline: &Pipeline) -> Option<DueRegistration> {
     let job = job_of(last.needs.first()?.stage).filter(|_| is_due)?;
     let jobs_of = |test: &GateStages| {
         let (candidate, incumbent) = (job_of(test.candidate)?, job_of(test.incumbent)?);
-        Some(GateJobs { demand: test.demand, candidate, incumbent, goal: test.goal.clone() })
+        Some(GateJobs { demand: test.demand, candidate, incumbent, goal: stage.goal.clone() })
     };
     let tests = stage.gate.iter().flat_map(|it| &it.tests).map(jobs_of).collect::<Option<_>>()?;
     let (pipeline, user) = (pipeline.spec.name.clone(), pipeline.spec.user.clone());

@@ -10,19 +10,25 @@ use fleetune_analysis::score::Score;
 use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::SweepGoal;
-use fleetune_shared::registry::{GateDemand, GateTest, ModelVersion, ScoreChange, ScoreGoal, TestScores};
+use fleetune_shared::registry::{
+    GateDemand, GateTest, ModelVersion, ScoreChange, ScoreGoal, TestScores,
+};
 use fleetune_shared::trained_rows::TrainedRows;
 
 use crate::compare::comparable::{EvaluationJob, Unlike};
-use crate::compare::usual_goal;
+use crate::compare::{cost, usual_goal};
 
 /// Largest loss that counts as no worse, as a share of the incumbent's score. On a few rows, even the
 /// loss of every answer is within the noise.
 const LOSS_SHARE_MAX: f64 = 0.1;
 
+/// Fewest rows on which a paired test can show a loss: five losses in five have a chance of 1 in 32.
+const LOSS_ROWS_MIN: u64 = 5;
+
 const NO_SCORED_ANSWERS: &str = "no answer has a score, and a loss cannot be tested; use rows with expected answers, or a scorer";
 
-const BOTH_SCORE_ZERO: &str = "both versions score 0, so no loss could show; check the scorer, the tools and the token limit";
+const BOTH_SCORE_ZERO: &str =
+    "both versions score 0, so no loss could show; check the scorer, the tools and the token limit";
 
 /// What is known about the score that decides, besides the evaluations.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +44,8 @@ impl Criterion {
     /// direction of its own score, and the `goal` of a request overrules both.
     #[must_use]
     pub fn of(goal: Option<ScoreGoal>, versions: [&ModelVersion; 2]) -> Self {
-        let stated = |it: &ModelVersion| Some(ScoreGoal { score: it.main.clone()?, direction: it.goal? });
+        let stated =
+            |it: &ModelVersion| Some(ScoreGoal { score: it.main.clone()?, direction: it.goal? });
         let goals = goal.into_iter().chain(versions.into_iter().filter_map(stated)).collect();
         Self { main: versions[0].main.clone(), goals }
     }
@@ -60,8 +67,12 @@ pub struct Tested<'a> {
 
 /// Tests the answers of the candidate, which come first, against those of the incumbent.
 #[must_use]
-pub fn paired_test(demand: GateDemand, criterion: &Criterion, [new, old]: [Tested<'_>; 2]) -> GateTest {
-    let found = paired_change(criterion, [new, old]).and_then(|it| telling(demand, it));
+pub fn paired_test(
+    demand: GateDemand,
+    criterion: &Criterion,
+    [new, old]: [Tested<'_>; 2],
+) -> GateTest {
+    let found = paired_change(criterion, [new, old]).and_then(|it| require_power(demand, it));
     GateTest {
         data: new.job.evaluation.rows_name(),
         demand,
@@ -84,7 +95,8 @@ pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<
     }
     let (demand, direction) = (GateDemand::NotKnownWorse, criterion.direction(score));
     let (gain, rows) = (gain_of(direction, after - before), new.rows);
-    let change = ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None };
+    let change =
+        ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None };
     Some(GateTest {
         data: new.rows_name.clone(),
         demand,
@@ -96,10 +108,22 @@ pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<
     })
 }
 
-/// Returns a change, unless no candidate could have failed the demand. Where lower is better, 0 is a good score.
-fn telling(demand: GateDemand, change: ScoreChange) -> Result<ScoreChange, String> {
-    let is_floor = change.direction == SweepGoal::Maximize && change.before == 0.0 && change.after == 0.0;
-    if demand == GateDemand::NoWorse && is_floor { Err(BOTH_SCORE_ZERO.into()) } else { Ok(change) }
+/// Returns a change, unless the demand is `NoWorse` and the test could not have shown a loss.
+fn require_power(demand: GateDemand, change: ScoreChange) -> Result<ScoreChange, String> {
+    let ScoreChange { direction, before, after, rows, .. } = change;
+    if demand != GateDemand::NoWorse {
+        return Ok(change);
+    }
+    // Where lower is better, 0 is a good score.
+    if direction == SweepGoal::Maximize && before == 0.0 && after == 0.0 {
+        return Err(BOTH_SCORE_ZERO.into());
+    }
+    if rows < LOSS_ROWS_MIN {
+        return Err(format!(
+            "a loss needs {LOSS_ROWS_MIN} rows to show, and both versions have a score on {rows}"
+        ));
+    }
+    Ok(change)
 }
 
 /// Returns whether a change meets a demand. Without a p-value, no loss counts as noise.
@@ -152,12 +176,18 @@ fn require_comparable(score: &str, jobs: [&EvaluationJob; 2]) -> Result<(), Stri
 }
 
 /// Tests the difference in a score, on the rows that are scored for both.
-fn change_in(score: &str, direction: SweepGoal, [new, old]: [&Answers; 2]) -> Result<ScoreChange, String> {
+fn change_in(
+    score: &str,
+    direction: SweepGoal,
+    [new, old]: [&Answers; 2],
+) -> Result<ScoreChange, String> {
     let found = Contrast::on_common_rows(new, old, score).ok_or(NO_SCORED_ANSWERS)?;
     let rows = found.paired.ok_or("no row is scored for both versions")?.rows;
     let all = found.first.rows.max(found.second.rows);
     if 2 * rows < all {
-        return Err(format!("both versions have a score on only {rows} of {all} rows, expected at least half"));
+        return Err(format!(
+            "both versions have a score on only {rows} of {all} rows, expected at least half"
+        ));
     }
     let values = Contrast::paired_values(new, old, score);
     let (two_sided, [after, before]) = found.p_value.zip(values).ok_or(found.text)?;
@@ -172,10 +202,8 @@ fn change_in(score: &str, direction: SweepGoal, [new, old]: [&Answers; 2]) -> Re
 
 /// Returns the `rise` of a score with a sign that makes higher better.
 fn gain_of(direction: SweepGoal, rise: f64) -> f64 {
-    match direction {
-        SweepGoal::Maximize => rise,
-        SweepGoal::Minimize => -rise,
-    }
+    // A negation would turn a tie into -0.
+    0.0 - cost(direction, rise)
 }
 
 #[cfg(test)]
@@ -229,7 +257,8 @@ mod tests {
 
     #[test]
     fn rows_that_one_version_has_learned_count_for_neither() {
-        let rows = |learned| [vec![[None, Some(false)]; learned], vec![WON], vec![TIED; 9]].concat();
+        let rows =
+            |learned| [vec![[None, Some(false)]; learned], vec![WON], vec![TIED; 9]].concat();
         let found = change(&rows(10));
         assert_eq!((found.rows, found.gain, meets(Better, &found)), (10, 0.1, false));
         assert_eq!((found.before, found.after), (0.9, 1.0));
@@ -239,10 +268,15 @@ mod tests {
     #[test]
     fn two_versions_that_are_always_wrong_do_not_count_as_no_worse() {
         let zero = change(&[[Some(false); 2]; 9]);
-        assert_eq!(telling(NoWorse, zero.clone()), Err(BOTH_SCORE_ZERO.into()));
-        assert!(telling(NotKnownWorse, zero.clone()).is_ok());
-        assert!(telling(NoWorse, ScoreChange { direction: Minimize, ..zero }).is_ok());
-        assert!(telling(NoWorse, change(&[WON])).is_ok());
+        assert_eq!(require_power(NoWorse, zero.clone()), Err(BOTH_SCORE_ZERO.into()));
+        assert!(require_power(NotKnownWorse, zero.clone()).is_ok());
+        assert!(require_power(NoWorse, ScoreChange { direction: Minimize, ..zero }).is_ok());
+    }
+
+    #[test]
+    fn a_few_rows_do_not_count_as_no_worse() {
+        let passes = |rows| require_power(NoWorse, change(&vec![TIED; rows])).is_ok();
+        assert_eq!([1, 4, 5].map(passes), [false, false, true]);
     }
 
     /// Returns the scores that a version keeps. `rows` are the given ones, and those that it has measured.
@@ -258,7 +292,9 @@ mod tests {
     #[test]
     fn kept_scores_are_compared_although_one_version_has_learned_a_row() {
         let old = kept(0.85, (Some("a"), "a"), 8);
-        let passed = |rows, tokens| kept_test(&Criterion::default(), [&kept(0.25, rows, tokens), &old]).map(|it| it.passed);
+        let passed = |rows, tokens| {
+            kept_test(&Criterion::default(), [&kept(0.25, rows, tokens), &old]).map(|it| it.passed)
+        };
         assert_eq!(passed((Some("a"), "a less one"), 8), Some(false));
         assert_eq!(passed((None, "a"), 8), Some(false));
         assert_eq!(passed((Some("b"), "b"), 8), None);
@@ -269,11 +305,16 @@ mod tests {
     fn a_goal_sets_the_direction_of_its_own_score() {
         let [new, old] = [0.25, 0.85].map(|wer| kept(wer, (None, "a"), 8));
         let text = |score| {
-            let goals = vec![ScoreGoal { score: MainScore::of_training(score), direction: Minimize }];
+            let goals =
+                vec![ScoreGoal { score: MainScore::of_training(score), direction: Minimize }];
             kept_test(&Criterion { main: None, goals }, [&new, &old]).unwrap().to_string()
         };
-        assert!(text("wer").starts_with("no worse on test.csv: wer 0.8500 to 0.2500 (lower is better"));
-        assert!(text("cer").starts_with("worse on test.csv: wer 0.8500 to 0.2500 (higher is better"));
+        assert!(
+            text("wer").starts_with("no worse on test.csv: wer 0.8500 to 0.2500 (lower is better")
+        );
+        assert!(
+            text("cer").starts_with("worse on test.csv: wer 0.8500 to 0.2500 (higher is better")
+        );
     }
 
     #[test]

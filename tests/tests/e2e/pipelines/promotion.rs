@@ -1,6 +1,6 @@
 //! The gate of an alias, in a pipeline and on the command line.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::sweeps::commands::Lab;
 
@@ -10,18 +10,44 @@ stages:
   keep: {register: m, of: sft, alias: prod, better_on: test.jsonl, max_new_tokens: 2}
 ";
 
+/// The tested weights come from a training without scorers, so only the first one states the direction.
+const UNGATED: &str = "name: p
+stages:
+  sft: {recipe: sft.yaml}
+  more: {recipe: more.yaml}
+  test: {eval: test.jsonl, of: more, max_new_tokens: 2}
+  keep: {register: m, of: more, alias: prod}
+";
+
+/// Returns rows on which every model scores 0.
 fn rows(subjects: &[&str]) -> String {
-    let row =
-        |it: &str| json!({"instruction": format!("What is {it}?"), "output": "A long story."});
+    let row = |it: &str| json!({"instruction": format!("What is {it}?"), "output": "Qwxzj vvkq."});
     String::from_iter(subjects.iter().map(|it| format!("{}\n", row(it))))
+}
+
+fn lab_with(pipeline: &str) -> Lab {
+    let lab = Lab::new();
+    lab.write("test.jsonl", &rows(&["zinc", "jade", "moss", "clay", "flax"]));
+    lab.write("valid.jsonl", &rows(&["tin"]));
+    lab.write("p.yaml", pipeline);
+    lab
+}
+
+fn lower_is_better(seed: u64) -> Value {
+    json!({
+        "seed": seed, "eval_dataset": "valid.jsonl", "eval_max_new_tokens": 2,
+        "scorers": ["rougeL"], "greater_is_better": false,
+    })
+}
+
+fn promote(flag: &str) -> String {
+    format!("model promote m@2 prod {flag} test.jsonl --max-new-tokens 2")
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_version_that_is_no_better_is_registered_and_gets_the_alias_only_if_that_suffices() {
-    let lab = Lab::new();
-    lab.write("test.jsonl", &rows(&["zinc", "jade", "moss"]));
-    lab.write("p.yaml", GATED);
+fn a_version_that_is_no_better_is_registered_without_the_alias() {
+    let lab = lab_with(GATED);
     lab.recipe("sft", &json!({"seed": 1}));
     lab.run("pipeline p.yaml --wait", 0, "registered as model:m@1, model:m@prod");
 
@@ -32,14 +58,46 @@ fn a_version_that_is_no_better_is_registered_and_gets_the_alias_only_if_that_suf
     assert_eq!(shown["promotions"][0]["outcome"], "rejected");
     assert_eq!(super::stage(&shown, "keep-1-v1")["phase"], "reused", "{shown:#}");
 
-    let promote =
-        |flag: &str| format!("model promote m@2 prod {flag} test.jsonl --max-new-tokens 2");
     lab.run(&promote("--better-on"), 3, "`prod` stays at version 1");
-    lab.run(&promote("--no-worse-on"), 0, "2 of 2 tests are stored");
+    lab.run(&promote("--better-on"), 3, "2 of 2 tests are stored");
+    lab.run(&promote("--no-worse-on"), 3, "both versions score 0");
+    lab.run("job remove 1-4 --yes", 0, "");
+    lab.run(&promote("--better-on"), 3, "0 of 2 tests");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_gate_follows_the_direction_of_the_recipe_and_its_evidence_outlasts_the_jobs() {
+    let lab = lab_with(GATED);
+    for (seed, status, text) in [(1, 0, "model:m@prod"), (2, 3, "(lower is better, 5 rows")] {
+        lab.recipe("sft", &lower_is_better(seed));
+        lab.run("pipeline p.yaml --wait", status, text);
+    }
+    lab.run(&promote("--no-worse-on"), 0, "no worse on test.jsonl: rougeL");
     lab.run(&promote("--better-on"), 0, "is version 2 already");
 
     lab.run("job remove 1-4 --yes", 0, "");
     let moved = &lab.json("model show m")["history"][0];
-    assert_eq!((&moved["to"], &moved["tests"][0]["change"]["rows"]), (&json!(2), &json!(3)));
-    lab.run("model promote m@1 prod --better-on test.jsonl --max-new-tokens 2", 3, "0 of 2 tests");
+    let change = &moved["tests"][0]["change"];
+    assert_eq!(
+        json!([moved["to"], change["rows"], change["direction"]]),
+        json!([2, 5, "minimize"])
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stage_without_a_gate_compares_the_stored_answers_or_else_the_kept_scores() {
+    let lab = lab_with(UNGATED);
+    lab.recipe("more", &json!({"init_adapter": "job:sft"}));
+    let change_of = |seed| {
+        lab.recipe("sft", &lower_is_better(seed));
+        lab.run("pipeline p.yaml --wait", 0, "model:m@prod");
+        let change = &lab.json("pipeline show p")["promotions"][0]["tests"][0]["change"];
+        json!([change["score"], change["direction"], change["p_value"].is_number()])
+    };
+    assert_eq!(change_of(1), json!([null, null, false]));
+    assert_eq!(change_of(2), json!(["rougeL", "minimize", true]));
+    lab.run("job remove 1-6 --yes", 0, "");
+    assert_eq!(change_of(3), json!(["rougeL", "minimize", false]));
 }

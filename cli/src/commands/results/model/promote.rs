@@ -125,7 +125,11 @@ fn contender(model: &ModelView, number: u64) -> Contender {
 }
 
 /// Gives each demand and its request their two `jobs`, of which the candidate's comes first.
-fn pairs(demands: impl Iterator<Item = GateDemand>, requests: &[EvalRequest], jobs: &[JobId]) -> Vec<GateJobs> {
+fn pairs(
+    demands: impl Iterator<Item = GateDemand>,
+    requests: &[EvalRequest],
+    jobs: &[JobId],
+) -> Vec<GateJobs> {
     let pair = |((demand, request), jobs): ((GateDemand, &EvalRequest), &[JobId])| GateJobs {
         demand,
         candidate: jobs[0],

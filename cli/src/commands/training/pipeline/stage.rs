@@ -237,17 +237,25 @@ impl RegisterFile {
         }
         let pair = |file: &GateFile| {
             let mut own = (0..).zip(others).filter(|(_, stage)| stage.written_name == file.stage);
-            let ((candidate, test), (incumbent, _)) = (own.next()?, own.next()?);
-            let goal = test.result.scoring.directions.unusual_goal();
-            Some(GateStages { demand: file.demand, candidate, incumbent, goal })
+            let (candidate, incumbent) = (own.next()?.0, own.next()?.0);
+            Some(GateStages { demand: file.demand, candidate, incumbent })
         };
         let tests = gate.iter().filter_map(pair).collect();
         let gate = (!gate.is_empty()).then_some(StageGate { from, tests });
+        let tests_source = |stage: &&PlannedStage| {
+            stage.result.kind == ArtifactKind::Report
+                && stage.spec.needs.iter().any(|need| need.stage == index)
+        };
+        let goal = others
+            .iter()
+            .filter(tests_source)
+            .find_map(|it| it.result.scoring.directions.unusual_goal());
         let spec = RegisterSpec {
             model: model.clone(),
             aliases: aliases.clone(),
             note: note.clone(),
             gate,
+            goal,
         };
         let needs = vec![StageNeed { stage: index, role: None }];
         Ok(StageSpec { name: name.clone(), needs, work: StageWork::Register { spec } })

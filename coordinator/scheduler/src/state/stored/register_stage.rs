@@ -32,7 +32,9 @@ pub(in crate::state) struct StoredRegisterStage {
 impl RegisterStage {
     pub(super) fn into_stage(self) -> StageSpec {
         let Self { name, of, model, aliases, note } = self;
-        let work = StageWork::Register { spec: RegisterSpec { model, aliases, note, gate: None } };
+        let work = StageWork::Register {
+            spec: RegisterSpec { model, aliases, note, gate: None, goal: None },
+        };
         StageSpec { name, needs: vec![StageNeed { stage: of, role: None }], work }
     }
 }

@@ -92,7 +92,7 @@ impl<'a> Planner<'a, '_> {
             self.inherit(&mut request, of)?;
             let of_incumbent = self.incumbent.map(|id| (id, request.clone()));
             let mut result = of.followed_by(ArtifactKind::Report, Vec::new());
-            // The scorers may be those of an earlier training, and a gate needs their directions.
+            // The scorers may be those of an earlier training, and a registration needs their directions.
             result.scoring.directions.clone_from(&request.directions);
             let spec = Box::new(self.evaluation(request, of, text_readings, files)?);
             planned.push(Planned { trials, ..self.work(suffix, StageWork::Job { spec }, result) });
