@@ -203,12 +203,20 @@ pub(super) async fn inherit_base(
     for name in adapters {
         found.push(Named::find(context, folder, name, ModelFiles::Adapter).await?);
     }
-    let Some(first) = found.first() else { return Ok(None) };
-    if BTreeSet::from_iter(found.iter().filter_map(Named::base_tensors)).len() > 1 {
-        return Err(Failure::new("recipe", "the values of `init_adapter` have different bases")
-            .hint("run one sweep for each base"));
-    }
+    let Some((first, others)) = found.split_first() else { return Ok(None) };
     let (name, mut base) = first.base(context, folder, files).await?;
+    let place =
+        |it: &ModelSource| it.path.canonicalize().map_err(|error| Failure::io(&it.path, &error));
+    for other in others {
+        let has_base = match first.base_tensors().zip(other.base_tensors()) {
+            Some((own, tensors)) => own == tensors,
+            None => place(&Box::pin(other.base(context, folder, files)).await?.1)? == place(&base)?,
+        };
+        if !has_base {
+            return Err(Failure::new("recipe", "the values of `init_adapter` have different bases")
+                .hint("run one sweep for each base, or set `model_name_or_path` if they are copies of one"));
+        }
+    }
     if base.commit.is_none() {
         base.commit = Box::pin(first.base_commit(context, &name)).await?;
     }

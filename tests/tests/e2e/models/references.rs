@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::process::Stdio;
 
-use fleetune_tests::{Process, wait_for, wait_until};
+use fleetune_tests::{Process, demo_asset, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::lab::{Lab, User, printed};
@@ -226,6 +226,26 @@ fn a_version_is_a_parent_and_is_cloned_as_its_job_is() {
     keys["sweep"] = json!({"parameters": {"init_adapter": ["model:tone@1", "model:tone@2"]}});
     recipe(&ann, "both", "The sea.", &keys);
     ann.json("sweep both.json --dry-run");
+
+    recipe(
+        &ann,
+        "ship",
+        "A ship.",
+        &json!({"max_steps": 1, "model_name_or_path": demo_asset("model")}),
+    );
+    ann.json("submit ship.json --wait");
+    for job in [1, 2, 4] {
+        ann.json(&format!("adapters pull {job} --out of-{job}"));
+    }
+    let mut sweep_over = |adapters: [&str; 2]| {
+        keys["sweep"] = json!({"parameters": {"init_adapter": adapters}});
+        recipe(&ann, "both", "The sea.", &keys);
+        "sweep both.json --dry-run"
+    };
+    ann.json(sweep_over(["of-1", "of-2"]));
+    for adapters in [["of-1", "of-4"], ["model:tone@1", "of-4"], ["model:tone@1", "job:4"]] {
+        ann.refused(sweep_over(adapters), "have different bases");
+    }
 
     ann.json("job remove 1 --yes");
     ann.refused("job clone model:tone@1", "keeps no rows");
