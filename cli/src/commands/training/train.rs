@@ -96,7 +96,7 @@ impl Train {
         if begun.as_ref().is_some_and(|it| it.version < Some(REPLACES_SPARE_ROWS)) {
             disk.spare_rows = SpareRows::Kept;
         }
-        if begun.is_none() && self.preview.is_none() {
+        if begun.is_none() {
             block_on_to_the_end(Box::pin(disk.inherit_tools(context, false)))?;
         }
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
