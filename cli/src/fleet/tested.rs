@@ -94,7 +94,7 @@ pub(crate) async fn test_differences(
             continue;
         };
         let (is_significant, finding) = match Contrast::named(own, &answers, score) {
-            Some(it) => (it.within_noise == Some(false), it.text.replacen(&it.metric, column, 1)),
+            Some(it) => (it.within_noise == Some(false), it.text_for(column)),
             None => (false, format!("the kept answers have no `{score}` to compare")),
         };
         let list = if is_significant { &mut findings.significant } else { &mut findings.warnings };

@@ -106,7 +106,7 @@ pub(crate) struct JobDifference<T = Contrast> {
 impl JobDifference {
     fn warning(&self) -> String {
         let Self { jobs: [best, other], column, difference, .. } = self;
-        let finding = difference.text.replacen(&difference.metric, column, 1);
+        let finding = difference.text_for(column);
         format!("job {best} against job {other}: {finding}")
     }
 }

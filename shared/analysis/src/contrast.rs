@@ -82,6 +82,11 @@ impl Contrast {
         (!pairs.0.is_empty()).then(|| terms.halves())
     }
 
+    /// Returns the finding in words, with the name of a table's `column` for the score.
+    pub fn text_for(&self, column: &str) -> String {
+        self.text.replacen(&self.metric, column, 1)
+    }
+
     fn of(own: &Score<'_>, other: &Score<'_>, pairs_common_rows: bool) -> Self {
         let first = own.estimate();
         let second = other.estimate();

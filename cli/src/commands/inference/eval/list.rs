@@ -7,17 +7,17 @@ use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::score::{Score, UnknownScore};
 use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter, Verdict};
-use fleetune_shared::JobId;
+use fleetune_shared::JobRef;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::registry::ModelRef;
 use fleetune_shared::view::JobView;
 
-use super::stored::{BASE, Source, Stored, leading_score, summary_led_by};
+use super::stored::{BASE, Source, Stored, leading_score, names_path, summary_led_by};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
 use crate::fleet::{
-    Version, answered_tests, scratch_folder, test_of_version, version_unless_job,
+    Selector, Version, answered_tests, scratch_folder, test_of_version, version_unless_job,
     warn_of_incomparable,
 };
 use crate::output::{ErrorAnalysis, Mode, sanitize_line};
@@ -73,10 +73,24 @@ fn parse_verdict(word: &str) -> Result<Verdict, &'static str> {
 
 /// Returns the registered version that a source names. A path or a job of that name comes first.
 async fn version_named(context: &Context, name: &str) -> Result<Option<Version>, Failure> {
-    if ModelRef::prefixed(name).is_none() || Path::new(name).symlink_metadata().is_ok() {
+    if ModelRef::prefixed(name).is_none() || names_path(name) {
         return Ok(None);
     }
     Box::pin(version_unless_job(&context.client()?, name)).await
+}
+
+/// Returns the evaluation jobs that a source can stand for.
+async fn evaluations_named(context: &Context, name: &str) -> Result<Vec<JobView>, Failure> {
+    let client = context.client()?;
+    if let Some(version) = version_named(context, name).await? {
+        return answered_tests(&client, &version.id).await;
+    }
+    // Only a training has a choice of weights, and `Source::find` reports an invalid name.
+    let reference =
+        name.parse::<JobRef>().ok().filter(|it| it.weights().is_none() && !names_path(name));
+    let Some(reference) = reference else { return Ok(Vec::new()) };
+    let job = client.job(Selector::of_job(reference).resolve_one(&client).await?).await?;
+    Ok(Vec::from_iter(job.kind().makes_scores().then_some(job)))
 }
 
 /// Returns the answers of a version, on the rows of one of the `partners` if there are any.
@@ -211,13 +225,10 @@ impl ListAnswers {
         let Some(version) = version_named(context, &self.source).await? else {
             return Box::pin(Source::find(context, &self.source, scratch)).await;
         };
-        let (client, against) = (context.client()?, self.against.as_deref().unwrap_or(BASE));
-        let mut partners = match (version_named(context, against).await?, against.parse::<u64>()) {
-            (Some(other), _) => answered_tests(&client, &other.id).await?,
-            (None, Ok(number)) => client.readable_jobs(&[JobId(number)]).await?,
-            (None, Err(_)) => Vec::new(),
+        let partners = match self.against.as_deref().filter(|name| *name != BASE) {
+            Some(name) => Box::pin(evaluations_named(context, name)).await?,
+            None => Vec::new(),
         };
-        partners.retain(|job| job.kind().makes_scores());
         source_of_version(context, (&version, &partners), scratch).await
     }
 

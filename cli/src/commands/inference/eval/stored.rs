@@ -60,6 +60,11 @@ pub(super) fn summary_led_by(answers: &Answers, main: Option<&MainScore>) -> Sum
     summary
 }
 
+/// Returns whether the name of a source is a path, which comes before a job or a version of that name.
+pub(super) fn names_path(name: &str) -> bool {
+    Path::new(name).symlink_metadata().is_ok() || name.ends_with(".jsonl")
+}
+
 fn open(path: &Path) -> Result<BufReader<File>, Failure> {
     File::open(path).map(BufReader::new).map_err(|error| Failure::io(path, &error))
 }
@@ -103,11 +108,9 @@ impl Source {
         name: &str,
         scratch: &Path,
     ) -> Result<Self, Failure> {
-        let path = Path::new(name);
-        let is_path = path.symlink_metadata().is_ok() || name.ends_with(".jsonl");
-        if path.is_dir() {
+        if Path::new(name).is_dir() {
             return Self::of_folder(name, &context.output);
-        } else if is_path {
+        } else if names_path(name) {
             return Self::of_file(name, &context.output);
         }
         let reference =
