@@ -1,5 +1,8 @@
 //! Compiles the `.proto` files with protox, a protobuf compiler in Rust. `protoc` is not needed.
 
+// `Cargo.toml` says why it is listed.
+use protobuf as _;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "access",

@@ -65,7 +65,7 @@ pub struct Stop {
 const LATEST: &str = "latest.";
 const BEST: &str = "best-";
 const REPORT: &str = "report.json";
-const ADAPTER_CONFIG: &str = "adapter_config.json";
+pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 
 /// File that a checkpoint has in place of `reference.safetensors` while it lacks the log-probabilities
 /// of rows after a pause. Versions before 0.6.0 cannot add those.

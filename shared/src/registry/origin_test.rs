@@ -4,9 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_spec::model_spec::CONFIG;
+
 use super::files::{WeightsKey, is_of_weights};
 use super::version::PrivatePrompts;
-use crate::model_files::{ADAPTER_CONFIG, FORMAT_FILES, MODEL_CONFIG};
+use crate::model_files::FORMAT_FILES;
+use crate::weights::ADAPTER_CONFIG;
 use crate::{BlobHash, EvalSpec, Input, InputRole, JobSpec, Work};
 
 /// Returns the evaluation `wanted` of a version with these `prompts`, as it would be for the result that an
@@ -42,7 +45,7 @@ fn with_weights_of(
 /// Returns the files besides the tensors that decide the answers of a model and its adapter.
 fn settings_of(inputs: &[Input]) -> BTreeSet<(InputRole, &str, BlobHash)> {
     let decides =
-        |name: &str| FORMAT_FILES.contains(&name) || name == ADAPTER_CONFIG || name == MODEL_CONFIG;
+        |name: &str| FORMAT_FILES.contains(&name) || name == ADAPTER_CONFIG || name == CONFIG;
     let files = inputs.iter().filter(|it| is_of_weights(it) && decides(it.file.name.as_str()));
     files.map(|it| (it.role, it.file.name.as_str(), it.file.blob)).collect()
 }
