@@ -133,6 +133,9 @@ pub struct RegisterSpec {
     /// Direction of a score in the tests of the result, by the recipe that their scorers come from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<ScoreGoal>,
+    /// Whether every user may read the code of the result's tools.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disclose_tools: bool,
 }
 
 /// Gate of a stage that registers a result.

@@ -83,7 +83,10 @@ async fn register_result(
     let caller = coordinator.state(|state| caller_of(coordinator, state, user))?;
     let editor = editor(&caller, user.clone())?;
     let (source, note) = (VersionSource::Stored(format!("job:{job}")), stage.note.clone());
-    let draft = drafted(coordinator, &caller, (&stage.model, &editor), source, note).await?;
+    let mut draft = drafted(coordinator, &caller, (&stage.model, &editor), source, note).await?;
+    if stage.disclose_tools {
+        draft.disclose_tools(&caller)?;
+    }
     let (candidate, mut decisions) = ((&stage.model, &draft.version), Vec::new());
     for alias in stage.aliases.clone() {
         decisions.push(match &stage.gate {

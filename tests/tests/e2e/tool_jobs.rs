@@ -237,6 +237,30 @@ fn a_stage_is_refused_if_it_cannot_know_the_tools_of_the_best_trial() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_stage_discloses_the_tools_of_its_result_only_on_request() {
+    let mut lab = lab();
+    lab.0.start_agent_with("open", &PYTHON, &[]);
+    let write = |recipe: &str, of: &str, disclose_tools: bool| {
+        let keep = json!({"register": "shop", "of": of, "disclose_tools": disclose_tools});
+        let stages = json!({"rl": {"recipe": recipe}, "whole": {"merge": "rl"}, "keep": keep});
+        lab.write("p.yaml", &json!({"stages": stages}).to_string());
+    };
+    recipe(&lab, "bare", &json!({"tools": null}));
+    for of in ["rl", "whole"] {
+        write("rl/bare.yaml", of, true);
+        lab.run("pipeline p.yaml", 1, "`disclose_tools` needs a training that runs tools");
+    }
+    // The weights stay the same, so only the first disclosure adds a version.
+    for (disclose_tools, versions) in [(false, 1), (true, 2), (true, 2), (false, 2)] {
+        write("rl/r.yaml", "whole", disclose_tools);
+        let said = if disclose_tools { "read and run the code of its tools" } else { "" };
+        lab.run("pipeline p.yaml --wait", 0, said);
+        assert_eq!(lab.json("model show shop")["versions"].as_array().unwrap().len(), versions);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_dry_run_counts_the_schemas_and_tries_the_environment() {
     let lab = lab();
     recipe(&lab, "short", &json!({"max_length": 72 + 40}));

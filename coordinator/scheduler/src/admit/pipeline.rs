@@ -4,6 +4,7 @@ use fleetune_estimate::estimate_work;
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::pipeline::{RegisterSpec, StageGate, recipe_of_stage};
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::registry::GATE_TESTS_MAX;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
@@ -113,6 +114,10 @@ fn check_register_stage(
         "another stage has this name".into()
     } else if !earlier.get(need.stage as usize).is_some_and(has_weights) {
         "`of` has no weights to register, expected a training, a sweep or a merge".into()
+    } else if spec.disclose_tools && !stores_tools(earlier, need) {
+        "`disclose_tools` needs a training that runs tools, or its merge; a sweep must have them \
+         outside its `parameters`"
+            .into()
     } else if spec.aliases.len() > ALIASES_PER_MODEL_MAX {
         format!("{} aliases, expected at most {ALIASES_PER_MODEL_MAX}", spec.aliases.len())
     } else if spec.gate.is_some() && spec.aliases.len() != 1 {
@@ -125,6 +130,22 @@ fn check_register_stage(
         return require_result(&subject, need, earlier);
     };
     Err(AdmitError::Invalid(format!("{subject}: {why}")))
+}
+
+/// Returns whether the training behind the result of a stage is sure to store the code of tools.
+fn stores_tools(stages: &[StageSpec], need: StageNeed) -> bool {
+    let stage_of = |need: &StageNeed| stages.get(need.stage as usize);
+    let of_merge = |merge: &StageSpec| {
+        let adapter = merge.needs.iter().find(|it| it.role == Some(InputRole::Adapter))?;
+        recipe_of_stage(stage_of(adapter)?)
+    };
+    let recipe = stage_of(&need).and_then(|it| recipe_of_stage(it).or_else(|| of_merge(it)));
+    recipe.is_some_and(|recipe| {
+        let is_fixed = |key: &str| recipe.swept(key).is_none();
+        let ToolKeys { tools, environment_factory, .. } = ToolKeys::of(&recipe);
+        (tools.is_some_and(|it| !it.is_empty()) && is_fixed("tools"))
+            || (environment_factory.is_some() && is_fixed("environment_factory"))
+    })
 }
 
 /// Returns whether a gate names evaluations among the `stages`. That of a new alias needs none.

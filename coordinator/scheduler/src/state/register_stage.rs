@@ -63,8 +63,11 @@ impl State {
         decisions: Vec<GateDecision>,
     ) -> Result<(RegisterEnd, Vec<Promotion>), String> {
         let (mut next, now_ms) = (self.registry.clone(), self.clock_ms);
+        let discloses = |it: &ModelVersion| it.tools.as_ref().is_some_and(|it| it.is_disclosed);
         let (end, number) = if let Ok(model) = self.registry.model(&name)
             && let Some(number) = model.equal_version(&version.weights, u64::MAX)
+            // A version with private tools cannot stand in for one that discloses them.
+            && (!discloses(&version) || model.versions().any(|(at, it)| at == number && discloses(it)))
         {
             editor.require_own(&name, model)?;
             (RegisterEnd::Equal(number), number)

@@ -36,7 +36,14 @@ fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
         name: "keep".into(),
         needs: vec![StageNeed { stage: 0, role: None }],
         work: StageWork::Register {
-            spec: RegisterSpec { model, aliases, note: String::new(), gate: None, goal: None },
+            spec: RegisterSpec {
+                model,
+                aliases,
+                note: String::new(),
+                gate: None,
+                goal: None,
+                disclose_tools: false,
+            },
         },
     };
     let stages = vec![sft, keep];

@@ -19,6 +19,7 @@ struct RegisterKeys {
     of: String,
     alias: Option<OneOrMany>,
     note: Option<String>,
+    disclose_tools: Option<bool>,
     better_on: Option<OneOrMany>,
     no_worse_on: Option<OneOrMany>,
     scorers: Option<Vec<Value>>,
@@ -42,6 +43,7 @@ pub(super) struct RegisterFile {
     pub(super) model: ModelName,
     pub(super) aliases: Vec<Alias>,
     pub(super) note: String,
+    pub(super) disclose_tools: bool,
     /// Empty for a stage without a gate.
     pub(super) gate: Vec<GateFile>,
     /// Options and scorers of the gate's evaluations.
@@ -59,8 +61,16 @@ impl RegisterFile {
     pub(super) fn read(name: &str, mut keys: Value) -> Result<Self, String> {
         let invalid = |why: &dyn std::fmt::Display| format!("stage `{name}`: {why}");
         let options = keys.as_object_mut().map(EvalKeys::take_from).unwrap_or_default();
-        let RegisterKeys { register, of, alias, note, better_on, no_worse_on, scorers } =
-            serde_json::from_value(keys).map_err(|why| invalid(&why))?;
+        let RegisterKeys {
+            register,
+            of,
+            alias,
+            note,
+            disclose_tools,
+            better_on,
+            no_worse_on,
+            scorers,
+        } = serde_json::from_value(keys).map_err(|why| invalid(&why))?;
         let aliases = alias.iter().flat_map(OneOrMany::to_vec).map(Alias::try_from);
         let aliases: Vec<Alias> = aliases.collect::<Result<_, _>>().map_err(|why| invalid(&why))?;
         let mut gate = Vec::new();
@@ -91,6 +101,7 @@ impl RegisterFile {
             model: register.parse().map_err(|why| invalid(&why))?,
             aliases,
             note: parse_note(&note.unwrap_or_default()).map_err(|why| invalid(&why))?,
+            disclose_tools: disclose_tools.unwrap_or_default(),
             gate,
             options,
             scorers,
@@ -100,8 +111,9 @@ impl RegisterFile {
     /// Says what the stage discloses, as `model register` does.
     pub(super) fn disclosure(&self) -> String {
         let Self { of, model, .. } = self;
+        let tools = if self.disclose_tools { ", read and run the code of its tools" } else { "" };
         disclosure(&format!(
-            "will be able to load the result of `{of}` and its base as model:{model}"
+            "will be able to load the result of `{of}` and its base as model:{model}{tools}"
         ))
     }
 }

@@ -256,6 +256,7 @@ impl RegisterFile {
             note: note.clone(),
             gate,
             goal,
+            disclose_tools: self.disclose_tools,
         };
         let needs = vec![StageNeed { stage: index, role: None }];
         Ok(StageSpec { name: name.clone(), needs, work: StageWork::Register { spec } })

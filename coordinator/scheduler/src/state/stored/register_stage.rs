@@ -33,7 +33,14 @@ impl RegisterStage {
     pub(super) fn into_stage(self) -> StageSpec {
         let Self { name, of, model, aliases, note } = self;
         let work = StageWork::Register {
-            spec: RegisterSpec { model, aliases, note, gate: None, goal: None },
+            spec: RegisterSpec {
+                model,
+                aliases,
+                note,
+                gate: None,
+                goal: None,
+                disclose_tools: false,
+            },
         };
         StageSpec { name, needs: vec![StageNeed { stage: of, role: None }], work }
     }
