@@ -182,7 +182,7 @@ impl RecipeOnDisk {
     }
 
     /// Gives a recipe that names no tools the `own` ones of the weights that it starts from, or refuses it. A task
-    /// without calls only passes them on to its result.
+    /// without completions only passes them on to its result.
     pub(crate) fn continue_tools(
         &mut self,
         own: Option<OwnTools>,
@@ -203,6 +203,12 @@ impl RecipeOnDisk {
                 file.max_tool_calling_iterations.or(max_tool_calling_iterations);
             let text = format!("with the tools of {}; `tools: []` leaves them out", own.of);
             output.note(&sanitize_line(&text));
+        } else if self.file.samples_without_tools() {
+            let why = "was trained with tools, but PPO and online DPO sample without them";
+            let message = sanitize_line(&format!("{} {why}", own.of));
+            return Err(Failure::new("refused", message).hint(
+                "set `task` to grpo or rloo, or set `tools: []` for a result without tools",
+            ));
         } else if self.file.passes_tools_on() {
             self.tools.own = Some(own);
         }

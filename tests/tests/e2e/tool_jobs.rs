@@ -90,6 +90,15 @@ fn a_local_evaluation_has_the_tools_of_its_flags_or_its_recipe() {
     ] {
         lab.run(command, 1, UNNAMED);
     }
+    for task in ["ppo", "online_dpo"] {
+        let keys = json!({
+            "task": task, "init_adapter": "../out", "dataset_name": "../questions.jsonl",
+            "model_name_or_path": fixture("tools/model"), "rewards": ["exact_match"],
+        });
+        lab.write("rl/online.yaml", &keys.to_string());
+        lab.run("data check rl/online.yaml", 1, "PPO and online DPO sample without them");
+        lab.run("data check rl/online.yaml --set tools=[]", 0, "");
+    }
     // The saved schemas suffice, as in a download from the hub.
     fs::create_dir(lab.0.folder().join("bare")).unwrap();
     for name in ["adapter_config.json", "adapter_model.safetensors", "prompt_format.json"] {

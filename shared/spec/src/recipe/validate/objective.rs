@@ -14,7 +14,10 @@ use crate::recipe::settings::scorer::Scorer;
 /// Refuses the first key that only other tasks have.
 pub(super) fn check_keys_of_task(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
     let task = file.task.unwrap_or_default();
-    let foreign = Key::all().find(|key| !key.belongs_to(task) && file.written(key).is_some());
+    // Every task may leave out the tools of the weights that it starts from.
+    let drops_tools = file.tools.as_ref().is_some_and(Vec::is_empty);
+    let is_set = |key: &Key| file.written(key).is_some() && !(drops_tools && key.name() == "tools");
+    let foreign = Key::all().find(|key| !key.belongs_to(task) && is_set(key));
     // Every task may switch this loss off.
     let balances = task != Task::Sft && file.router_aux_loss_coef.is_some_and(|it| it != 0.0);
     let Some(name) = foreign.map(Key::name).or(balances.then_some("router_aux_loss_coef")) else {

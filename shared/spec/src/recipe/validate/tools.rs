@@ -86,12 +86,19 @@ impl RecipeKeys {
     }
 
     /// Returns whether the result keeps the tools of the weights that the run starts from, although the run has no
-    /// use for them. A reward model makes no calls.
+    /// use for them. A reward model makes no calls, and a run that samples without tools learns to do without.
     #[must_use]
     pub fn passes_tools_on(&self) -> bool {
         !self.uses_tools_if_any()
             && !ToolKeys::of(self).names_tools()
+            && !self.samples_without_tools()
             && self.task != Some(Task::Reward)
+    }
+
+    /// Returns whether the run learns from its own completions, and cannot give them tools.
+    #[must_use]
+    pub fn samples_without_tools(&self) -> bool {
+        self.task.is_some_and(Task::is_online) && !self.uses_tools_if_any()
     }
 }
 

@@ -48,6 +48,9 @@ fn an_empty_list_means_no_tools() {
     let plain = recipe("task: dpo\ntools: []\nmax_tool_calling_iterations: 2");
     assert!(plain.tools().is_none() && !plain.has_user_code());
     assert_eq!(plain.effective(), recipe("task: dpo").effective());
+    for task in ["task: ppo\nrewards: [json]", "task: online_dpo\nrewards: [json]"] {
+        assert_eq!(recipe(&format!("{task}\ntools: []")).effective(), recipe(task).effective());
+    }
 }
 
 #[test]
@@ -57,7 +60,8 @@ fn a_run_uses_earlier_tools_or_passes_them_on_or_drops_them() {
         ("task: dpo\nscorers: [json]", [true, false]),
         ("task: dpo\neval_tasks: t", [true, false]),
         ("task: dpo", [false, true]),
-        ("task: ppo", [false, true]),
+        ("task: ppo", [false, false]),
+        ("task: online_dpo", [false, false]),
         ("task: dpo\ntools: []", [false, false]),
         ("task: reward", [false, false]),
     ] {
