@@ -11,7 +11,7 @@ use fleetune_spec::DecodeLimits;
 use fleetune_spec::recipe::TruncationMode;
 use serde_json::{Map, Value};
 
-use crate::admission::Lease;
+use crate::admission::{Lease, cost};
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
 use crate::images::{LoggedLosses, check_images};
@@ -65,6 +65,8 @@ pub(crate) struct Plan {
 pub(crate) struct GrammarSource {
     /// Field of the request that its errors name.
     pub(crate) field: &'static str,
+    /// Peak memory of compiling it. Admission could not count the model's saved tools.
+    pub(crate) compiling_bytes: usize,
     schema: Option<Map<String, Value>>,
     functions: Arc<[Function]>,
     several_calls: bool,
@@ -82,13 +84,8 @@ pub(crate) struct Planned {
 
 /// Plans a request. Blocks while it renders and tokenises.
 pub(crate) fn plan(mut request: ApiRequest, target: &Target<'_>) -> Result<Planned, ApiError> {
-    // As in a recipe, a completion in a fixed format has no tools. A row may bring its own.
-    if let Input::Chat(chat) = &mut request.input
-        && request.schema.is_none()
-        && chat.columns.as_ref().is_none_or(|row| !row.contains_key("tools"))
-    {
-        chat.tools.default_to(target.codec.text.format().tool_schemas())?;
-    }
+    request.default_tools_to(target.codec.text.format().tool_schemas())?;
+    let compiling_bytes = cost::grammar(&request);
     let (codec, has_grammar) = (target.codec, request.has_grammar());
     let (prompts, start, chat) = match &mut request.input {
         Input::Completion(completion) => {
@@ -144,6 +141,7 @@ pub(crate) fn plan(mut request: ApiRequest, target: &Target<'_>) -> Result<Plann
     let schema = request.schema.filter(|_| !plan.must_call);
     let grammar = has_grammar.then(|| GrammarSource {
         field: if schema.is_some() { format.schema_field() } else { "tools" },
+        compiling_bytes,
         schema,
         functions: plan.functions.clone(),
         several_calls: plan.several_calls,

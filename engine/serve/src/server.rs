@@ -337,8 +337,9 @@ impl Server {
             self.admission().prepare(caller, planning, prepare).await?;
         if let Some(source) = grammar {
             let (field, codec) = (source.field, frame.codec.clone());
+            let effort = Effort { grammar_bytes: source.compiling_bytes, ..planning };
             let compile = move || source.compile(&codec);
-            let grammar = self.admission().compile(caller, planning, field, compile).await?;
+            let grammar = self.admission().compile(caller, effort, field, compile).await?;
             let constraints = Metered::all(grammar, submission.requests.len(), &ticket.memory)?;
             for (request, constraint) in submission.requests.iter_mut().zip(constraints) {
                 request.holder_mut().constraint = Some(constraint);
@@ -356,9 +357,10 @@ impl Parts {
         admitted: Admitted,
         adapter: Option<&Resident>,
     ) -> Result<Response, ApiError> {
-        let input = ApiRequest::parse(admitted.endpoint, &admitted.body, &self.sampling, 0)?.input;
+        let mut request = ApiRequest::parse(admitted.endpoint, &admitted.body, &self.sampling, 0)?;
         let codec = adapter.map_or(&self.codec, |adapter| &adapter.codec);
-        let (json, bytes) = ask_tokenizer(query, input, codec, self.limits.context_tokens)?;
+        request.default_tools_to(codec.text.format().tool_schemas())?;
+        let (json, bytes) = ask_tokenizer(query, request.input, codec, self.limits.context_tokens)?;
         let memory = take_more(&admitted.ticket.memory, "the answer", bytes, "send less")?;
         respond_with(json, (admitted.ticket, memory))
     }

@@ -128,13 +128,18 @@ impl Admission {
             self.workspace,
             "send less text, or fewer values",
         )?;
+        self.require_room_for_grammar(effort)?;
+        self.workers.run(caller, effort, work).await
+    }
+
+    fn require_room_for_grammar(&self, effort: Effort) -> Result<(), ApiError> {
         if effort.grammar_bytes > self.workspace {
             return Err(too_large(
                 "the JSON Schema is too large for the server's memory; give it fewer levels, \
                  properties or alternatives, or shorter patterns",
             ));
         }
-        self.workers.run(caller, effort, work).await
+        Ok(())
     }
 
     /// Compiles the grammar in the `field` of a request that [`Self::prepare`] has planned.
@@ -145,6 +150,7 @@ impl Admission {
         field: &'static str,
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
+        self.require_room_for_grammar(effort)?;
         let size = GrammarSize::of(effort.grammar_bytes, self.workspace);
         let compiled = self.workers.compile(caller, size, COMPILE_TIME_MAX, work).await?;
         compiled.ok_or_else(|| ApiError::unenforceable(field, &too_slow(COMPILE_TIME_MAX)))

@@ -183,6 +183,15 @@ impl ApiRequest {
         })
     }
 
+    /// Gives a chat without `tools` the `saved` schemas of the model that answers it.
+    pub(crate) fn default_tools_to(&mut self, saved: &[Value]) -> Result<(), ApiError> {
+        let Input::Chat(chat) = &mut self.input else { return Ok(()) };
+        // As in a recipe, a completion in a fixed format has no tools. A row may bring its own.
+        let takes_saved = self.schema.is_none()
+            && chat.columns.as_ref().is_none_or(|row| !row.contains_key("tools"));
+        chat.tools.default_to(if takes_saved { saved } else { &[] })
+    }
+
     /// Returns the tools of a chat.
     pub(crate) fn tools(&self) -> Option<&Tools> {
         match &self.input {

@@ -32,8 +32,8 @@ pub(crate) struct Tools {
     pub(crate) several_calls: bool,
     /// Whether the request has `tools`, if only an empty list.
     is_named: bool,
-    /// Whether `tool_choice` is `none`.
-    forbids_calls: bool,
+    /// `tool_choice` of a request without `tools`, until [`Self::default_to`] has the tools to choose from.
+    open_choice: Option<Value>,
 }
 
 impl Tools {
@@ -50,24 +50,22 @@ impl Tools {
             }
         }
         tools.check_qualified_names()?;
-        if let Some(choice) = fields.value(CHOICE) {
-            tools.choose(&choice)?;
+        match fields.value(CHOICE) {
+            Some(choice) if tools.is_named => tools.choose(&choice)?,
+            choice => tools.open_choice = choice,
         }
         Ok(tools)
     }
 
-    /// Gives a request without `tools` the `schemas` that the model was trained with.
-    pub(crate) fn default_to(&mut self, schemas: &[Value]) -> Result<(), ApiError> {
+    /// Gives a request without `tools` the `schemas` that the model was trained with, and applies its choice.
+    pub(super) fn default_to(&mut self, schemas: &[Value]) -> Result<(), ApiError> {
         if self.is_named {
             return Ok(());
         }
         for (index, schema) in schemas.iter().enumerate() {
             self.add(schema.clone(), &format!("saved tools[{index}]"))?;
         }
-        if self.forbids_calls {
-            self.functions.clear();
-        }
-        Ok(())
+        self.open_choice.take().map_or(Ok(()), |choice| self.choose(&choice))
     }
 
     /// Adds the tools of a namespace. Chat templates know none, so the first tool has its description.
@@ -164,10 +162,7 @@ impl Tools {
         };
         match mode {
             Some("auto") => {}
-            Some("none") => {
-                self.functions.clear();
-                self.forbids_calls = true;
-            }
+            Some("none") => self.functions.clear(),
             Some("required") if self.functions.is_empty() => {
                 let why = "`tool_choice` is `required`, but `tools` is empty";
                 return Err(ApiError::invalid(CHOICE, why));

@@ -17,7 +17,7 @@ fn lab(family: &FamilyTemplate) -> (Lab, Tokenizer) {
 }
 
 /// Starts such a server for a model that was trained with `prompting`.
-fn trained_lab(family: &FamilyTemplate, prompting: &Value) -> (Lab, Tokenizer) {
+pub(crate) fn trained_lab(family: &FamilyTemplate, prompting: &Value) -> (Lab, Tokenizer) {
     edited_lab(family, |model| {
         std::fs::write(model.join("prompt_format.json"), prompting.to_string()).unwrap();
     })

@@ -4,7 +4,7 @@ use fleetune_serve::ServerOptions;
 use fleetune_test_support::FamilyTemplate;
 use serde_json::{Value, json};
 
-use crate::families::scripted;
+use crate::families::{scripted, trained_lab};
 use crate::lab::{CHAT, Lab, TEXT, chat, copy_folder, fixture, joined, options, text, with};
 
 pub(crate) const CALL: [&str; 3] = [
@@ -45,6 +45,26 @@ async fn a_request_without_tools_gets_those_of_the_training() {
     assert_eq!(prompt(json!({"tool_choice": "none"})).await, trained);
     assert_ne!(prompt(json!({"tools": []})).await, trained);
     assert_ne!(prompt(json!({"tools": other})).await, trained);
+}
+
+#[tokio::test]
+async fn a_choice_without_tools_is_among_those_of_the_training() {
+    let own = ["f", "g"].map(|name| tool(name, &json!({"const": 1}), true));
+    let (lab, _) = trained_lab(&marked("<tool_call>"), &json!({"tools": own}));
+    let named = |name: &str| json!({"type": "function", "function": {"name": name}});
+    for (choice, names) in
+        [(json!("required"), &["f", "g"][..]), (named("f"), &["f"]), (named("g"), &["g"])]
+    {
+        let answer = lab.choice(CHAT, asking(json!({"tool_choice": choice}))).await;
+        let called = &answer["message"]["tool_calls"][0]["function"]["name"];
+        assert!(names.iter().any(|name| called == name), "{answer}");
+    }
+    for more in
+        [json!({"tool_choice": named("h")}), json!({"tool_choice": "required", "tools": []})]
+    {
+        let reply = lab.post(CHAT, asking(more)).await;
+        assert_eq!(reply.error(400, "invalid_value")["param"], "tool_choice");
+    }
 }
 
 #[tokio::test]
