@@ -1,9 +1,22 @@
 //! Weights that a job offers: those of its result, or of its checkpoint.
 
 use crate::view::{JobPhase, JobView};
-use crate::{Artifact, Recipe, ResultScores, TrainSummary, Weights};
+use crate::{Artifact, JobId, Recipe, ResultScores, TrainSummary, Weights};
 
 impl JobView {
+    /// Returns the jobs whose results it has read.
+    #[must_use]
+    pub fn parents(&self) -> &[JobId] {
+        self.lineage.as_ref().map_or(&[], |it| &it.parents)
+    }
+
+    /// Returns the training whose adapter a merge has read, among the views of its [parents](Self::parents).
+    #[must_use]
+    pub fn merged_training(parents: impl IntoIterator<Item = Self>) -> Option<Self> {
+        // A merge may also read the model of another job, which is older than the adapter.
+        parents.into_iter().filter(|it| !it.recipe_json.is_empty()).max_by_key(|it| it.id)
+    }
+
     /// Returns the chosen weights, from the result if it has them, or else from the checkpoint.
     /// Without a choice, it returns the result, or else the latest weights.
     #[must_use]

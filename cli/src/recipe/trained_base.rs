@@ -64,10 +64,7 @@ pub(super) async fn merged_training(
     client: &Client,
     merge: &JobView,
 ) -> Result<Option<JobView>, Failure> {
-    // A merge may also read the model of another job, which is older than the adapter.
-    let parents = merge.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-    let parents = client.readable_jobs(parents).await?;
-    Ok(parents.into_iter().filter(|it| !it.recipe_json.is_empty()).max_by_key(|it| it.id))
+    Ok(JobView::merged_training(client.readable_jobs(merge.parents()).await?))
 }
 
 /// How a training held its base.

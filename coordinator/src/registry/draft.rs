@@ -9,7 +9,7 @@ use fleetune_card::registered::{
 };
 use fleetune_proto::routes::checks::check_model;
 use fleetune_scheduler::documented_limits::INPUTS_PER_JOB_MAX;
-use fleetune_scheduler::registry::disclosure::private_base;
+use fleetune_scheduler::registry::disclosure::{private_base, refusal};
 use fleetune_scheduler::registry::prompts::private_prompts;
 use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};
 use fleetune_scheduler::state::registry::Registry;
@@ -100,11 +100,7 @@ impl Draft {
                 if let Some(of_base) =
                     private_base(&state, id, &weights).filter(|_| !caller.is_admin())
                 {
-                    let (other, user) = (of_base.id, &of_base.spec.user);
-                    return Err(Error::Denied(format!(
-                        "the base of job {id} is the result of job {other}, and every user could load \
-                         it; ask `{user}` to register job {other} first"
-                    )));
+                    return Err(Error::Denied(refusal(&format!("job {id}"), of_base)));
                 }
                 Self::of_job(coordinator, caller, (id, name), weights).await
             }
@@ -220,10 +216,9 @@ async fn private_tools(
     job: JobView,
 ) -> Result<Option<VersionTools>, Error> {
     let training = if job.kind() == JobKind::Merge {
-        let parents = job.lineage.as_ref().map(|it| it.parents.clone()).unwrap_or_default();
+        let parents = job.parents().to_vec();
         views::read_again(coordinator, caller, move |views| {
-            let parents = parents.iter().filter_map(|id| views.job(*id));
-            parents.filter(|it| !it.recipe_json.is_empty()).max_by_key(|it| it.id)
+            JobView::merged_training(parents.iter().filter_map(|id| views.job(*id)))
         })
         .await?
     } else {

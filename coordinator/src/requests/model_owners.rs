@@ -1,6 +1,6 @@
 //! Editors of registered models, and their rights.
 
-use fleetune_scheduler::registry::disclosure::private_base_of_stage;
+use fleetune_scheduler::registry::disclosure::{private_base_of_stage, refusal};
 use fleetune_scheduler::state::State;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
@@ -46,12 +46,7 @@ pub(super) fn require_registrable(
     if let Some(source) = source.filter(|_| !editor.is_admin)
         && let Some(base) = private_base_of_stage(state, &pipeline.user, source)
     {
-        let (id, user) = (base.id, &base.spec.user);
-        return Err(Error::Denied(of_stage(format!(
-            "the base of `{}` is the result of job {id}, and every user could load it; ask `{user}` \
-             to register job {id} first",
-            source.name
-        ))));
+        return Err(Error::Denied(of_stage(refusal(&format!("`{}`", source.name), base))));
     }
     Ok(())
 }

@@ -37,6 +37,16 @@ pub fn private_base_of_stage<'a>(
     })
 }
 
+/// Says why the result `of` a job or a stage cannot be registered while its `base` is private.
+#[must_use]
+pub fn refusal(of: &str, base: &Job) -> String {
+    let (id, user) = (base.id, &base.spec.user);
+    format!(
+        "the base of {of} is the result of job {id}, and every user could load it; ask `{user}` to \
+         register job {id} first"
+    )
+}
+
 fn private_maker<'a, 'b>(
     state: &'a State,
     user: &str,
