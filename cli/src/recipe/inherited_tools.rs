@@ -49,16 +49,17 @@ impl InheritedTools {
             keys,
             max_new_tokens,
             source: Some(source),
+            trials_differ: false,
         })
     }
 }
 
-/// Returns the tools for a sweep over weights with these tools. It has code only if all have the same.
+/// Returns the tools that stand for several weights with these tools. They have code only if all have the same.
 pub(crate) fn common_tools(all: &[Option<OwnTools>]) -> Option<OwnTools> {
     let mut first = all.iter().flatten().next()?.clone();
     let is_alike = |own: &OwnTools| own.keys == first.keys && own.source == first.source;
     if !all.iter().all(|own| own.as_ref().is_some_and(is_alike)) {
-        first.source = None;
+        (first.source, first.trials_differ) = (None, true);
     }
     Some(first)
 }

@@ -38,6 +38,8 @@ pub(crate) struct OwnTools {
     pub(crate) max_new_tokens: Option<usize>,
     /// `None` if the code is gone, private or unknown.
     pub(crate) source: Option<CodeSource>,
+    /// Whether they stand for trials with different tools, and so have no `source`.
+    pub(crate) trials_differ: bool,
 }
 
 /// Work that names no tools.
@@ -59,6 +61,7 @@ impl OwnTools {
         let why = match (asker, &self.source) {
             (Asker::ThisMachine, _) => "this machine runs only the tools that you name",
             (Asker::Comparison, _) => "the model that it is compared with has none",
+            (_, None) if self.trials_differ => "the trials differ in their tools",
             (_, None) => "their code is not stored, or not disclosed to you",
             (Asker::Recipe(folder), Some(source @ CodeSource::Folder(_)))
                 if !source.is_same(&CodeSource::Folder(folder.into())) =>
@@ -68,6 +71,12 @@ impl OwnTools {
             (_, Some(source)) => return Ok(source),
         };
         let message = format!("{} was trained with tools, but {why}", self.of);
+        if self.trials_differ {
+            return Err(Failure::new("refused", sanitize_line(&message)).hint(
+                "set `tools`, which may be `[]`; a stage with `trials: all` tests each trial of a \
+                 sweep with its own",
+            ));
+        }
         let trained = self.flags().map(|it| format!("; its training had {it}")).unwrap_or_default();
         Err(Failure::new("refused", sanitize_line(&message)).hint(sanitize_line(&format!(
             "name them with --tools or --environment-factory, or add --no-tools; a recipe or a stage \
@@ -167,11 +176,23 @@ impl OwnTools {
     }
 
     fn stored(of: String, TrainingTools { keys, max_new_tokens, files }: TrainingTools) -> Self {
-        Self { of, keys, max_new_tokens, source: Some(CodeSource::Job(files)) }
+        Self {
+            of,
+            keys,
+            max_new_tokens,
+            source: Some(CodeSource::Job(files)),
+            trials_differ: false,
+        }
     }
 
     fn without_code(of: String, keys: Option<ToolKeys>) -> Self {
-        Self { of, keys: keys.unwrap_or_default(), max_new_tokens: None, source: None }
+        Self {
+            of,
+            keys: keys.unwrap_or_default(),
+            max_new_tokens: None,
+            source: None,
+            trials_differ: false,
+        }
     }
 }
 

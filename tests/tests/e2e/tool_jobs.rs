@@ -242,6 +242,9 @@ fn a_stage_is_refused_if_it_cannot_know_the_tools_of_the_best_trial() {
         lab.write("p.yaml", &format!("stages: {{s: {{sweep: rl/s.yaml}}, test: {test}}}"));
         lab.run("pipeline p.yaml --dry-run", status, said);
     }
+    let later = "whole: {merge: s}, test: {eval: questions.jsonl, of: whole, max_new_tokens: 8}";
+    lab.write("p.yaml", &format!("stages: {{s: {{sweep: rl/s.yaml}}, {later}}}"));
+    lab.run("pipeline p.yaml --dry-run", 1, "the trials differ in their tools");
 }
 
 #[test]

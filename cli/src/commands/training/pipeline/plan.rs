@@ -295,9 +295,7 @@ impl<'a> Planner<'a, '_> {
             let has_adapter =
                 disk.file.init_adapter.is_some() || disk.file.swept("init_adapter").is_some();
             if role == InputRole::Adapter || (role == InputRole::Model && !has_adapter) {
-                let trials = parent.result.by_values.iter().map(|(_, it)| it);
-                let all = Vec::from_iter(trials.chain([&parent.result]).map(|it| it.tools.clone()));
-                disk.continue_tools(common_tools(&all), true, &self.output)?;
+                disk.continue_tools(parent.result.tools.clone(), true, &self.output)?;
             }
             parents.push(parent);
         }
@@ -480,6 +478,8 @@ impl<'a> Planner<'a, '_> {
         if run.recipe.kind().makes_rows() && is_partial {
             of_first.partly_outlined = Some(Box::new(run.order(PathBuf::new(), Device::Cpu)?));
         }
+        of_first.tools =
+            common_tools(&Vec::from_iter(by_values.iter().map(|(_, it)| it.tools.clone())));
         let mut text_readings = Vec::from_iter(by_values.iter().map(|(_, it)| it.text_readings[0]));
         let mut distinct = HashSet::new();
         text_readings.retain(|it| distinct.insert(*it));

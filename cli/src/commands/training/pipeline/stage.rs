@@ -46,7 +46,7 @@ pub(super) struct StageResult {
     pub(super) partly_outlined: Option<Box<TrainOrder>>,
     /// Scorers of the training behind it; for a sweep, those of the first trial.
     pub(super) scoring: Scoring,
-    /// Its tools; for a sweep, those of the first trial.
+    /// Its tools; for a sweep, those that its trials have in common.
     pub(super) tools: Option<OwnTools>,
     /// Files of that training's rows; none if a stage generates them.
     pub(super) training_files: Vec<PathBuf>,

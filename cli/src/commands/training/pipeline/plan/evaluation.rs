@@ -10,7 +10,6 @@ use fleetune_scheduler::sweep::Values;
 use fleetune_shared::earlier_stage::weights_among;
 use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::recipe::settings::scorer::Scorer;
-use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::registry::VersionId;
 use fleetune_shared::trial_label::trial_label;
@@ -62,7 +61,6 @@ impl<'a> Planner<'a, '_> {
             Some(Trials::All) => templates(parent)?,
             None | Some(Trials::Best) => {
                 parent.require_known_result()?;
-                self.require_known_tools(&parent.result)?;
                 vec![Part { of: &parent.result, suffix: None, trials: None }]
             }
         };
@@ -130,20 +128,6 @@ impl<'a> Planner<'a, '_> {
             result: of.followed_by(ArtifactKind::Report, Vec::new()),
             trials: None,
         })
-    }
-
-    /// Refuses the test of a sweep's best trial if it cannot know that trial's tools.
-    fn require_known_tools(&self, sweep: &StageResult) -> Result<(), Failure> {
-        let differ =
-            sweep.by_values.iter().any(|(_, it)| it.recipe.tools() != sweep.recipe.tools());
-        if differ && !self.stage.options.tool_keys().names_tools() {
-            return Err(refused(
-                "the trials differ in their tools, and the best trial is not known yet; set `tools` \
-                 in the stage, or test each trial with its own by `trials: all`"
-                    .into(),
-            ));
-        }
-        Ok(())
     }
 
     /// Returns the nearest stage that sets a scoring, among those that the weights come from.
