@@ -118,7 +118,7 @@ fn integers(file: &[u8], name: &str) -> Vec<i64> {
     let header: Value = serde_json::from_slice(&file[8..start]).unwrap();
     let [from, to] =
         [0, 1].map(|i| start + header[name]["data_offsets"][i].as_u64().unwrap() as usize);
-    file[from..to].as_chunks::<8>().0.iter().map(|it| i64::from_le_bytes(it.try_into().unwrap())).collect()
+    file[from..to].as_chunks::<8>().0.iter().map(|it| i64::from_le_bytes(*it)).collect()
 }
 
 #[test]

@@ -45,7 +45,7 @@ pub(crate) fn scripted(family: &FamilyTemplate, script: &[&str]) -> Lab {
             let [from, to] =
                 [0, 1].map(|i| start + tensor["data_offsets"][i].as_u64().unwrap() as usize);
             // Blocks add nothing, so the embedding of a token selects the next one.
-            for (i, number) in file[from..to].chunks_exact_mut(4).enumerate() {
+            for (i, number) in file[from..to].as_chunks_mut::<4>().0.iter_mut().enumerate() {
                 let (id, column) = (i / WIDTH, i % WIDTH);
                 let is_one = match name.as_str() {
                     "model.embed_tokens.weight" => column == place(id).map_or(0, |at| at + 1),

@@ -510,7 +510,7 @@ impl<'a> Planner<'a, '_> {
             return Err(refused(format!("`{name}` generates rows, and has no weights")));
         }
         match &self.stage.eval {
-            Some(rows) => self.evaluations(context, name, rows).await,
+            Some(rows) => Box::pin(self.evaluations(context, name, rows)).await,
             None => Ok(vec![self.merge(name)?]),
         }
     }

@@ -429,7 +429,7 @@ mod tests {
                     for count in [2, 1] {
                         work.load_rows(
                             rows,
-                            [Some(lefts[0]), Some(lefts[1]).filter(|_| count == 2)],
+                            [Some(lefts[0]), (count == 2).then_some(lefts[1])],
                         );
                         // Only the requested columns are written, and existing values are added.
                         let columns = width - 3;
