@@ -60,6 +60,7 @@ mod pipeline_view;
 mod promotion;
 pub mod protocol;
 pub mod provenance;
+pub mod public_name;
 mod ratio;
 pub mod registry;
 pub mod result_check;

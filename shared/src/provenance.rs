@@ -6,7 +6,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::inputs::JobInputs;
+use crate::public_name::Source;
 use crate::{BlobHash, Input, InputRole, InputSlot};
 
 /// Hexadecimal digits of a digest that tables show, and that a search needs.
@@ -91,10 +91,13 @@ impl ProvenanceFilter {
     #[must_use]
     pub fn passes_job(&self, model: Option<&str>, inputs: &[Input]) -> bool {
         let files = inputs.iter().filter(|input| input.role == InputRole::Data);
-        let commit = |name: &str| JobInputs(inputs).commit(&InputSlot::Model, name).flatten();
+        let base = model.map(|name| Source::of_slot(&InputSlot::Model, name, inputs));
+        // The commit has replaced a branch or a tag that the recipe names.
+        let is_of_hub = base.as_ref().is_some_and(|it| it.repo.is_some());
+        let written = model.filter(|_| is_of_hub).map(Source::model);
         self.passes(
             files.map(|input| file_digest(input.file.blob).to_string()),
-            model.into_iter().map(|name| (name, commit(name))),
+            base.iter().chain(&written).map(Source::name_and_revision),
         )
     }
 
@@ -139,6 +142,34 @@ fn is_base(wanted: &str, name: &str, commit: Option<&str>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inputs::JobInputs;
+    use crate::{ArtifactFile, ByteSize};
+
+    fn of_base(base: &str) -> ProvenanceFilter {
+        ProvenanceFilter { data: None, base: Some(base.into()) }
+    }
+
+    #[test]
+    fn a_path_in_the_cache_of_the_hub_is_found_by_its_repository() {
+        let path = "/home/ann/hub/models--lab--tiny/snapshots/12fd34ab56";
+        let wanted = ["lab/tiny", "tiny", "lab/tiny@12fd34a", "lab/tiny@v1", "other/tiny"];
+        let found = wanted.map(|it| of_base(it).passes_job(Some(path), &[]));
+        assert_eq!(found, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn a_job_is_found_by_its_tag_and_commit_and_a_folder_is_no_repository() {
+        let name = "model.safetensors".to_owned().try_into().unwrap();
+        let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+        let files = [Input { role: InputRole::Model, file }];
+        let found = |model: &str, commit: Option<&str>| {
+            let inputs = JobInputs(&files).with_commit(&InputSlot::Model, model, commit);
+            ["tiny", "lab/tiny", "lab/tiny@v1", "lab/tiny@12fd34a"]
+                .map(|it| of_base(it).passes_job(Some(model), &inputs))
+        };
+        assert_eq!(found("lab/tiny@v1", Some("12fd34ab56")), [true; 4]);
+        assert_eq!(found("lab/tiny", None), [true, false, false, false]);
+    }
 
     #[test]
     fn a_base_is_found_by_its_name_and_by_its_revision() {
@@ -149,7 +180,7 @@ mod tests {
         for wanted in ["lab", "other/tiny", "lab/tin", "lab/tiny@v2", "lab/tiny@12", ""] {
             assert!(!finds(wanted), "{wanted}");
         }
-        assert!(is_base("tiny", "/home/a@b/tiny/", None));
+        assert!(of_base("tiny").passes_job(Some("/home/a@b/tiny/"), &[]));
         assert!(!is_base("model:tone@2", "model:tone@21", None));
     }
 }

@@ -1,70 +1,8 @@
-//! Names of models and datasets as a stranger may see them.
+//! What a card may say of the names of models and files.
 
-use fleetune_hub::{Kind, Name};
-use fleetune_shared::inputs::JobInputs;
+pub use fleetune_shared::public_name::Source;
+pub(crate) use fleetune_shared::public_name::last_part;
 pub(crate) use fleetune_shared::registry::is_tensor_file as is_weights;
-use fleetune_shared::{Input, InputSlot};
-use serde::{Deserialize, Serialize};
-
-/// Model or dataset without a local path.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
-    /// Name for a recipe: `ORG/NAME@COMMIT`, or the last component of a path.
-    pub(crate) name: String,
-    /// Repository on the hub.
-    pub(crate) repo: Option<String>,
-}
-
-impl Source {
-    /// Describes a model by a name that is one of the hub if it has that form.
-    #[must_use]
-    pub fn model(name: &str) -> Self {
-        Self::of_slot(&InputSlot::Model, name, &[])
-    }
-
-    /// Describes a path. One in the hub's cache stands for its repository and commit.
-    #[must_use]
-    pub fn path(path: &str) -> Self {
-        let cached = || {
-            let (repo, rest) = path.rsplit_once("/models--")?.1.split_once("/snapshots/")?;
-            let repo = Name::parse(Kind::Model, &repo.replacen("--", "/", 1))?.repo.to_string();
-            let (commit, file) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            let name = format!("{repo}{}@{commit}", file.trim_end_matches('/'));
-            Some(Self { name, repo: Some(repo) })
-        };
-        cached().unwrap_or_else(|| Self { name: last_part(path).into(), repo: None })
-    }
-
-    /// Describes a name in a recipe. If `inputs` have no record of it, its form decides.
-    pub(crate) fn of_slot(slot: &InputSlot, name: &str, inputs: &[Input]) -> Self {
-        if let Some((found, _)) = Name::parse_url(name) {
-            return Self { name: name.into(), repo: Some(found.repo.to_string()) };
-        }
-        let is_model = matches!(slot, InputSlot::Model | InputSlot::Adapter);
-        let (id, split) = name.split_at(name.rfind('#').unwrap_or(name.len()));
-        let Some(Name { repo, .. }) = Name::parse(Kind::Model, id) else { return Self::path(name) };
-        let unpinned = id.split('@').next().unwrap_or(id);
-        let name = match JobInputs(inputs).commit(slot, name) {
-            Some(Some(commit)) => format!("{unpinned}@{commit}{split}"),
-            // `data/train.csv` is a file.
-            None if is_model || !unpinned.contains('.') => name.into(),
-            _ => return Self::path(name),
-        };
-        Self { name, repo: Some(repo.to_string()) }
-    }
-
-    /// Returns the name without its revision, and the revision.
-    #[must_use]
-    pub fn name_and_revision(&self) -> (&str, Option<&str>) {
-        let parts = self.name.split_once('@').filter(|_| self.repo.is_some());
-        parts.map_or((&self.name, None), |(name, revision)| (name, Some(revision)))
-    }
-}
-
-pub(crate) fn last_part(path: &str) -> &str {
-    let last = path.trim_end_matches('/').rsplit(['/', '\\']).next();
-    last.filter(|it| !matches!(*it, "" | "." | ".." | "~")).unwrap_or("folder")
-}
 
 /// Returns whether a name tells of folders outside of its project.
 #[must_use]

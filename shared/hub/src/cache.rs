@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 
 use fleetune_spec::file_identity::is_same_file;
 use fleetune_spec::hub_id::model_with_owner;
+use fleetune_spec::hub_name::is_commit;
 
 use crate::error::if_present;
-use crate::name::is_commit;
 use crate::tree::Tree;
 use crate::{Digest, HubError, Kind, Observer, RemoteFile, RepoId, Result};
 
@@ -32,10 +32,10 @@ pub(crate) struct Cache {
 
 impl Cache {
     pub(crate) fn new(root: &Path, repo: &RepoId) -> Self {
-        let mut name = format!("{}--{}--{}", repo.kind.plural(), repo.owner, repo.name);
+        let mut name = format!("{}--{}--{}", repo.kind().plural(), repo.owner(), repo.name());
         // Python names the folder as the user did: `gpt2` goes into `models--gpt2`.
-        if repo.kind == Kind::Model && model_with_owner(&repo.name) == repo.to_string() {
-            let short = format!("models--{}", repo.name);
+        if repo.kind() == Kind::Model && model_with_owner(repo.name()) == repo.to_string() {
+            let short = format!("models--{}", repo.name());
             if !root.join(&name).exists() && root.join(&short).exists() {
                 name = short;
             }

@@ -16,7 +16,6 @@ mod download;
 mod error;
 mod listing;
 pub mod model;
-mod name;
 mod observer;
 mod partial;
 mod remote;
@@ -26,8 +25,8 @@ mod snapshot;
 mod tree;
 
 pub use error::{HubError, HubErrorKind};
+pub use fleetune_spec::hub_name::{Kind, Name, RepoId};
 pub use model::{HubModel, ModelFiles};
-pub use name::{Kind, Name, RepoId};
 pub use observer::Observer;
 pub use remote::{Remote, RemoteFile};
 pub use settings::{Access, Settings};

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
+use fleetune_spec::hub_name::is_gguf;
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
 use fleetune_spec::model_spec::original_model::{
     MODEL_CARD, has_unreadable_quantization, original_model_advice,
@@ -12,7 +13,6 @@ use fleetune_spec::model_spec::original_model::{
 use fleetune_spec::recipe::settings::encoder_score::ENCODER_FILES;
 use serde::Deserialize;
 
-use crate::name::is_gguf;
 use crate::snapshot::not_cached;
 use crate::{Hub, HubError, Name, Observer, RemoteFile, Result, Snapshot};
 

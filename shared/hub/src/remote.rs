@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fleetune_http::{USER_AGENT, root_cause};
 use fleetune_spec::abridge::abridged;
+use fleetune_spec::hub_name::{is_commit, is_plain};
 use futures::stream::LocalBoxStream;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::RANGE;
@@ -17,7 +18,6 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::name::{is_commit, is_plain};
 use crate::retry::{RetryPolicy, Transient, asked_pause, pause};
 use crate::settings::is_xet_disabled;
 use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Result};
@@ -166,7 +166,7 @@ impl Remote {
         let found =
             retried(policy, observer, || self.json(&subject, self.get(repo, &subject, &url)?));
         let Revision { sha } = found.map_err(|error| match error.kind {
-            HubErrorKind::NotFound => unknown_name(&subject, repo.kind, &self.host),
+            HubErrorKind::NotFound => unknown_name(&subject, repo.kind(), &self.host),
             _ => error,
         })?;
         sha.filter(|sha| is_commit(sha))
@@ -205,7 +205,7 @@ impl Remote {
 
     fn url_of(&self, file: &RemoteFile) -> Result<Url, RequestError> {
         let RemoteFile { repo, commit, name, .. } = file;
-        let prefix = match repo.kind {
+        let prefix = match repo.kind() {
             Kind::Model => "",
             Kind::DataSet => "datasets/",
         };
@@ -254,7 +254,7 @@ impl Remote {
 
     /// Returns the address of a route of the hub's API for a repository.
     pub(crate) fn api(&self, repo: &RepoId, route: &str) -> String {
-        format!("{}/api/{}/{repo}/{route}", self.access.endpoint, repo.kind.plural())
+        format!("{}/api/{}/{repo}/{route}", self.access.endpoint, repo.kind().plural())
     }
 
     /// Waits for an answer about `subject`, at most for the allowed silence.
@@ -391,7 +391,7 @@ fn unknown_name(subject: &str, kind: Kind, host: &str) -> HubError {
 
 /// Returns the error for an HTTP status.
 fn refusal(status: u16, subject: &str, repo: &RepoId, host: &str, has_token: bool) -> HubError {
-    let noun = repo.kind.noun();
+    let noun = repo.kind().noun();
     let answers = format!("{subject}: {host} answers {status}");
     let denied = |message| HubError::new(HubErrorKind::Denied, message);
     match status {

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_spec::hub_name::is_commit;
 use fleetune_spec::{ByteSize, Notice};
 
 use crate::cache::{Cache, bytes_of};
-use crate::name::is_commit;
 use crate::partial::{complete_blob, space_for_downloads};
 use crate::retry::RetryPolicy;
 use crate::tree::Tree;
@@ -122,7 +122,7 @@ impl Hub {
         let names = match &tree {
             Some(tree) => tree.files.keys().cloned().collect(),
             // A model's index names its weights. Nothing says which files a split lacks.
-            None if repo.kind == Kind::Model => cache.names(&commit)?,
+            None if repo.kind() == Kind::Model => cache.names(&commit)?,
             None => return Err(absent()),
         };
         read(&mut Snapshot {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_spec::hub_name::{is_hex, is_plain};
 use serde::{Deserialize, Serialize};
-
-use crate::name::{is_hex, is_plain};
 
 const FORMAT_VERSION: u32 = 1;
 

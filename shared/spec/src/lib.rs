@@ -16,6 +16,7 @@ pub mod file_identity;
 pub mod fit_model;
 mod gguf;
 pub mod hub_id;
+pub mod hub_name;
 mod id;
 pub mod input_names;
 pub mod job_kind;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_proto::client::hash_file;
 use fleetune_shared::provenance::{DIGEST_DIGITS_MIN, ProvenanceFilter, file_digest};
+use fleetune_shared::public_name::Source;
 
 use crate::Failure;
 
@@ -44,10 +45,20 @@ fn digest_meant_by(path: &Path) -> Result<String, Failure> {
     Ok(file_digest(hash).to_string())
 }
 
-/// Returns a name as it is, and the last part of a path, which recipes write in many ways.
+/// Returns a name as it is, and the public name of a path, which recipes write in many ways.
 fn base_meant_by(text: &str) -> String {
     let path = Path::new(text);
     let is_path = path.is_absolute() || text.starts_with('.') || path.exists();
-    let last = path.file_name().filter(|_| is_path);
-    last.map_or_else(|| text.to_owned(), |name| name.to_string_lossy().into_owned())
+    if is_path { Source::path(text).name } else { text.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_means_the_base_that_a_card_names() {
+        let given = ["lab/tiny", "./models/tiny/", "/hub/models--lab--tiny/snapshots/12fd"];
+        assert_eq!(given.map(base_meant_by), ["lab/tiny", "tiny", "lab/tiny@12fd"]);
+    }
 }

@@ -1,8 +1,8 @@
-//! Names of repositories as users write them: `ORG/NAME[/FILE][@REVISION]`.
+//! Names of the hub's repositories as users write them: `ORG/NAME[/FILE][@REVISION]`.
 
 use std::fmt;
 
-use fleetune_spec::hub_id::model_with_owner;
+use crate::hub_id::model_with_owner;
 
 /// Maximum length of `ORG` and of `NAME`.
 pub const PART_CHARS_MAX: usize = 96;
@@ -12,19 +12,23 @@ pub const PART_CHARS_MAX: usize = 96;
 pub enum Kind {
     /// Models and adapters.
     Model,
+    /// Data sets.
     DataSet,
 }
 
 impl Kind {
     /// Returns the word in routes and in the cache.
-    pub(crate) fn plural(self) -> &'static str {
+    #[must_use]
+    pub fn plural(self) -> &'static str {
         match self {
             Self::Model => "models",
             Self::DataSet => "datasets",
         }
     }
 
-    pub(crate) fn noun(self) -> &'static str {
+    /// Returns the word in messages.
+    #[must_use]
+    pub fn noun(self) -> &'static str {
         match self {
             Self::Model => "model",
             Self::DataSet => "data set",
@@ -35,9 +39,9 @@ impl Kind {
 /// A repository. Both parts are safe in a path and in an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepoId {
-    pub(crate) kind: Kind,
-    pub(crate) owner: String,
-    pub(crate) name: String,
+    kind: Kind,
+    owner: String,
+    name: String,
 }
 
 impl RepoId {
@@ -56,6 +60,24 @@ impl RepoId {
             name: name.to_owned(),
         })
     }
+
+    /// Returns what it holds.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Returns `ORG`.
+    #[must_use]
+    pub fn owner(&self) -> &str {
+        &self.owner
+    }
+
+    /// Returns `NAME`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 impl fmt::Display for RepoId {
@@ -67,10 +89,12 @@ impl fmt::Display for RepoId {
 /// A repository at a revision, or one GGUF file in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
+    /// The repository.
     pub repo: RepoId,
     /// Branch, tag, commit or `refs/pr/N`.
-    pub(crate) revision: String,
-    pub(crate) gguf: Option<String>,
+    pub revision: String,
+    /// Path of the GGUF file in the repository.
+    pub gguf: Option<String>,
 }
 
 impl Name {
@@ -102,23 +126,29 @@ impl Name {
     }
 }
 
-pub(crate) fn is_gguf(file: &str) -> bool {
+/// Returns whether a name is that of a GGUF file.
+#[must_use]
+pub fn is_gguf(file: &str) -> bool {
     file.to_ascii_lowercase().ends_with(".gguf")
 }
 
 /// Returns whether a relative path stays within its folder.
-pub(crate) fn is_plain(path: &str) -> bool {
+#[must_use]
+pub fn is_plain(path: &str) -> bool {
     path.len() <= 1024
         && !path.chars().any(|c| c.is_control() || c == '\\')
         && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 /// Returns whether a text is `digits` hexadecimal digits in lower case.
-pub(crate) fn is_hex(text: &str, digits: usize) -> bool {
+#[must_use]
+pub fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-pub(crate) fn is_commit(revision: &str) -> bool {
+/// Returns whether a revision is a whole commit.
+#[must_use]
+pub fn is_commit(revision: &str) -> bool {
     is_hex(revision, 40)
 }
 
