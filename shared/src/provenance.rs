@@ -101,6 +101,16 @@ impl ProvenanceFilter {
         )
     }
 
+    /// Returns whether a run passes of which only the public name of the base and the hashes of the
+    /// data files are known.
+    #[must_use]
+    pub fn passes_lineage(&self, base: Option<&str>, data: &[BlobHash]) -> bool {
+        self.passes(
+            data.iter().map(|hash| file_digest(*hash).to_string()),
+            base.into_iter().map(|name| (name, None)),
+        )
+    }
+
     /// Returns whether a model passes. What its earlier stages have read counts too.
     #[must_use]
     pub fn passes_model(&self, provenance: &Provenance) -> bool {

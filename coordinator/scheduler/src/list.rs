@@ -6,13 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::registry::is_tensor_file;
 use fleetune_shared::result_filter::ResultKind;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary, JobView};
-use fleetune_shared::{Artifact, JobId};
+use fleetune_shared::{Artifact, InputRole, JobId};
 use imbl::OrdSet;
 
 use crate::Liveness;
 use crate::explain::ExplainContext;
+use crate::state::registry::Registry;
 use crate::state::{Job, Phase, State};
 use crate::view::{listed, result, summary, whole};
 
@@ -124,7 +126,7 @@ fn matching(
             && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
             && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
             && (filter.tags.is_empty() || (job.annotation.has_tags(&filter.tags) && can_read(job)))
-            && (filter.made_from.is_empty() || (can_read(job) && is_made_from(job, filter)))
+            && (filter.made_from.is_empty() || is_made_from(state, job, filter, can_read))
             && !(is_by_owner && job.spec.kind().serves())
     };
     let passing = |id: &JobId| state.job(*id).is_some_and(passes);
@@ -161,9 +163,37 @@ fn matching(
     }
 }
 
-fn is_made_from(job: &Job, filter: &JobFilter) -> bool {
-    let model = job.spec.common().recipe().map(|recipe| recipe.model.as_str());
-    filter.made_from.passes_job(model, job.spec.inputs())
+/// Returns whether a job is readable, and has the data and the base of a filter. A merge has those
+/// of its adapter's training.
+fn is_made_from(
+    state: &State,
+    job: &Job,
+    filter: &JobFilter,
+    can_read: &dyn Fn(&Job) -> bool,
+) -> bool {
+    if !can_read(job) {
+        return false;
+    }
+    let passes = |job: &Job| {
+        let model = job.spec.common().recipe().map(|recipe| recipe.model.as_str());
+        filter.made_from.passes_job(model, job.spec.inputs())
+    };
+    if !job.spec.kind().merges() {
+        return passes(job);
+    }
+    let readable = |id: Option<JobId>| state.job(id?).filter(|it| can_read(it));
+    if let Some(training) = readable(job.spec.merged_from()) {
+        return passes(training);
+    }
+    let adapter = job.spec.inputs().iter().filter(|input| input.role == InputRole::Adapter);
+    let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));
+    let tensors = Vec::from_iter(tensors.map(|input| input.file.blob));
+    let version = Registry::of(state).with_files(&tensors).map(|(_, version)| version);
+    if let Some(training) = readable(version.and_then(|it| it.origin.job)) {
+        return passes(training);
+    }
+    let data = job.removed_parents.first().map_or(&[][..], |it| &it.data);
+    filter.made_from.passes_lineage(version.map(|it| it.base_name.as_str()), data)
 }
 
 /// Returns whether a job has a stored result that a filter of results lists.

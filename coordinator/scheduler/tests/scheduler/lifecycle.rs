@@ -5,6 +5,7 @@ mod faults;
 mod loops;
 mod memory;
 
+use crate::registry::version_of;
 use crate::scenario::{
     Fleet, LEASE_MS, artifact, finished, is_queued, is_stale, name, needs, phase, urgent,
 };
@@ -584,6 +585,41 @@ fn only_readable_jobs_are_found_by_their_data_and_base() {
     assert_eq!(found(Some(1), None), [2, 1]);
     assert_eq!(found(None, Some("m")), [3, 2, 1]);
     assert!(found(Some(1), Some("other")).is_empty() && found(Some(3), None).is_empty());
+}
+
+#[test]
+fn a_merge_is_found_by_the_data_and_base_of_its_training() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let inputs = vec![reads(InputRole::Data, 1)];
+    let trained = fleet.submit(JobSpec { inputs, ..needs(1.0) });
+    fleet.settle();
+    fleet.finish(trained);
+    let tensors = |blob| {
+        let name = FileName::try_from("adapter_model.safetensors".to_owned()).unwrap();
+        ArtifactFile { name, ..reads(InputRole::Adapter, blob).file }
+    };
+    let mut version = version_of(reads(InputRole::Model, 2).file, vec![tensors(3)]);
+    version.origin.job = Some(trained);
+    fleet.register_as("ann", "first", "q", &version, &[]).unwrap();
+    // Merges of the job, of its version, and of an uploaded adapter.
+    for (adapter_of, blob) in [(Some(trained), 3), (None, 3), (None, 4)] {
+        let inputs = vec![Input { role: InputRole::Adapter, file: tensors(blob) }];
+        fleet.submit(JobSpec { work: Work::Merge(MergeSpec { adapter_of }), inputs, ..needs(1.0) });
+    }
+    let found = |fleet: &Fleet, hidden: Option<JobId>| {
+        let data = Some(file_digest(BlobHash([1; 32])).to_string());
+        [(data, None), (None, Some("m")), (None, Some("other"))].map(|(data, base)| {
+            let made_from = ProvenanceFilter { data, base: base.map(String::from) };
+            let filter = JobFilter { made_from, ..JobFilter::default() };
+            let page =
+                list::page(&fleet.state, &fleet.liveness, &filter, &|job| Some(job.id) != hidden);
+            Vec::from_iter(page.jobs.iter().map(|job| job.id.0))
+        })
+    };
+    assert_eq!(found(&fleet, None), [vec![3, 2, 1], vec![3, 2, 1], vec![]]);
+    assert_eq!(found(&fleet, Some(trained)), [vec![], vec![3, 2], vec![]]);
+    fleet.apply(Command::RemoveJobs { jobs: [trained].into() }).reply.unwrap();
+    assert_eq!(found(&fleet, None), [vec![2], vec![3, 2], vec![]]);
 }
 
 #[test]
