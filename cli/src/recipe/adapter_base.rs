@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use fleetune_card::{ModelCard, Source};
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
 use fleetune_shared::inputs::JobInputs;
@@ -304,19 +305,21 @@ impl Named {
         self.is_adapter().then(|| tensors.map(|file| file.blob).collect())
     }
 
-    /// Returns the commit of the hub that the fleet has recorded for an adapter's base `name`.
+    /// Returns the commit of the hub that is recorded for an adapter's base `name`.
     async fn base_commit(&self, context: &Context, name: &str) -> Result<Option<String>, Failure> {
-        Ok(match self {
+        let card = match self {
             Self::Job(weights) => {
                 let commit = JobInputs(&weights.job.inputs).commit(&InputSlot::Model, name);
-                commit.flatten().map(Into::into)
+                return Ok(commit.flatten().map(Into::into));
             }
-            Self::Version(version) => {
-                let card = card_of_version(&context.client()?, version).await?;
-                card.and_then(|card| Some(card.bases().first()?.name_and_revision().1?.to_owned()))
-            }
-            Self::Local(_) => None,
-        })
+            Self::Version(version) => card_of_version(&context.client()?, version).await?,
+            Self::Local(adapter) => read_card(adapter)?,
+        };
+        let Some([base]) = card.as_ref().map(ModelCard::bases) else { return Ok(None) };
+        let (recorded, commit) = base.name_and_revision();
+        // A user may have named another base in the adapter's configuration.
+        let is_same = recorded == Source::model(name).name_and_revision().0;
+        Ok(commit.filter(|_| is_same).map(Into::into))
     }
 
     /// Returns the local path of a whole model, or of any weights of the fleet.

@@ -470,6 +470,14 @@ fn an_inherited_base_keeps_its_revision() {
         assert_eq!(provenance["bases"], json!([{"name": "lab/tiny", "revision": commit}]));
         assert_eq!(provenance["parents"], json!([parent]));
     }
+    for (id, origin) in [(4, "1"), (5, "model:tone@1")] {
+        user.json(&format!("adapters pull {origin} --out pulled{id}"));
+        let recipe = format!("init_adapter: pulled{id}\ndataset_name: lab/talks\nmax_steps: 2\n");
+        user.write("more.yaml", recipe);
+        user.json("submit more.yaml");
+        let provenance = &user.json(&format!("job show {id}"))["provenance"];
+        assert_eq!(provenance["bases"], json!([{"name": "lab/tiny", "revision": commit}]));
+    }
     let found = user.json(&format!("job list --all --base lab/tiny@{commit}"));
-    assert_eq!(found.as_array().expect("a list").len(), 3);
+    assert_eq!(found.as_array().expect("a list").len(), 5);
 }
