@@ -60,10 +60,11 @@ pub(crate) async fn card_of_version(
     version: &VersionDetails,
 ) -> Result<Option<ModelCard>, Failure> {
     let Some(file) = &version.version.card else { return Ok(None) };
-    serde_json::from_slice(&read_stored(client, file).await?).map_err(|why| {
-        Failure::new("input", format!("the card of {}: {why}", version.id))
-            .hint("upgrade this program")
-    })
+    let card = read_stored(client, file).await.and_then(|text| {
+        serde_json::from_slice(&text)
+            .map_err(|why| Failure::new("input", why.to_string()).hint("upgrade this program"))
+    });
+    card.map_err(|failure| failure.reworded(|why| format!("the card of {}: {why}", version.id)))
 }
 
 pub(crate) async fn card_of_job(
@@ -73,10 +74,11 @@ pub(crate) async fn card_of_job(
     Box::pin(job_card(&Fleet(client), &weights.job, &weights.artifact)).await
 }
 
+/// Returns the provenance of a job, and the failure that has left it without earlier stages.
 pub(crate) async fn provenance_of_job(
     client: &Client,
     job: &JobView,
-) -> Result<Provenance, Failure> {
+) -> (Provenance, Option<Failure>) {
     Box::pin(job_provenance(&Fleet(client), job)).await
 }
 

@@ -11,6 +11,8 @@ pub(crate) const PROVENANCE: Section = Section::of::<Provenance>("### Provenance
 
 /// Name of the fact that every view shows, however brief.
 pub(super) const PARENT: &str = "parent";
+/// Name of the fact that lists the earlier stages.
+pub(super) const EARLIER: &str = "earlier";
 
 /// Returns facts with their names. A text may have several lines, and is empty if it is unknown.
 pub(super) fn provenance_facts(provenance: &Provenance) -> Vec<(&'static str, String)> {
@@ -21,7 +23,7 @@ pub(super) fn provenance_facts(provenance: &Provenance) -> Vec<(&'static str, St
         (PARENT, lines(own.parents.iter().cloned())),
         ("data files", lines(own.data.iter().map(file_line))),
         ("trained by", lines(program)),
-        ("earlier", lines(earlier_stages.iter().rev().flat_map(stage_lines))),
+        (EARLIER, lines(earlier_stages.iter().rev().flat_map(stage_lines))),
     ]
 }
 

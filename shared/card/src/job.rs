@@ -135,16 +135,20 @@ pub async fn job_card<J: JobSource>(
 }
 
 /// Returns what a job's result is made from, also before it exists and after its files are removed.
-///
-/// # Errors
-/// Those of `jobs`.
-pub async fn job_provenance<J: JobSource>(jobs: &J, job: &JobView) -> Result<Provenance, J::Error> {
+/// With an error of `jobs`, the value has only what the job itself records.
+pub async fn job_provenance<J: JobSource>(
+    jobs: &J,
+    job: &JobView,
+) -> (Provenance, Option<J::Error>) {
     let (mut card, used) = described(job);
-    card.stages = earlier_stages(jobs, used, StageScores::Skipped).await?;
+    match earlier_stages(jobs, used, StageScores::Skipped).await {
+        Ok(stages) => card.stages = stages,
+        Err(error) => return (card.provenance(), Some(error)),
+    }
     if !card.merge.is_empty() {
         card = with_adapter(card);
     }
-    Ok(card.provenance())
+    (card.provenance(), None)
 }
 
 impl ModelCard {

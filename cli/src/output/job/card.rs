@@ -21,7 +21,7 @@ use super::fact::{Fact, detail, fact};
 use super::{JobHistory, brief, json, memory};
 use crate::output::job_ending::stop_fact;
 use crate::output::phase::word_colour;
-use crate::output::provenance::{PARENT, provenance_facts};
+use crate::output::provenance::{EARLIER, PARENT, provenance_facts};
 use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, attempts_may_overlap, history, job_line, jobs, local_time,
@@ -38,6 +38,8 @@ pub(crate) struct JobCard<'a> {
     history: Option<&'a JobHistory>,
     pub(crate) evaluates: Option<Evaluated>,
     pub(crate) provenance: Option<Provenance>,
+    /// Reason why `provenance` lacks the earlier stages.
+    pub(crate) provenance_error: Option<String>,
     /// Named checkpoints of a loop.
     pub(crate) saves: Option<Vec<SavedCheckpoint>>,
     /// Refusals of the sandbox to its Python files.
@@ -59,6 +61,7 @@ impl<'a> JobCard<'a> {
             history: None,
             evaluates: None,
             provenance: None,
+            provenance_error: None,
             saves: None,
             sandbox_warnings: Vec::new(),
             chart: Vec::new(),
@@ -413,6 +416,8 @@ impl<'a> JobCard<'a> {
         facts.extend(self.job.summary.iter().flat_map(|summary| self.totals(summary)));
         let made_from = self.provenance.iter().flat_map(provenance_facts);
         facts.extend(made_from.map(|(name, text)| fact(name, text).brief_if(name == PARENT)));
+        let error = self.provenance_error.as_deref().map(sanitize_line);
+        facts.push(fact(EARLIER, error.map(|why| format!("unknown: {why}"))));
         facts.extend(self.costs());
         facts.extend(self.files());
         facts
@@ -484,6 +489,7 @@ impl Show for JobCard<'_> {
             job,
             evaluates: self.evaluates.as_ref(),
             provenance: self.provenance.as_ref(),
+            provenance_error: self.provenance_error.as_deref(),
             saves: self.saves.as_deref(),
             sandbox_warnings: Some(&self.sandbox_warnings).filter(|it| !it.is_empty()),
             losses: self.losses,

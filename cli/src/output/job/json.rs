@@ -137,6 +137,10 @@ pub(super) struct CardJson<'a> {
     /// or rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) provenance: Option<&'a Provenance>,
+    /// Why the earlier stages could not be read, only if that has failed. `provenance` then lacks
+    /// them, and for a merge also the base and the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) provenance_error: Option<&'a str>,
     /// The named checkpoints of a loop, each with `path`, `artifact`, `saved_ms` and `ttl_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Value")]

@@ -99,6 +99,7 @@ fn jobs() {
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
     card.provenance = Some(fleetune_card::ModelCard::default().provenance());
+    card.provenance_error = Some("the card of model:tone@1: not found".into());
     card.saves = Some(Vec::new());
     card.sandbox_warnings = vec!["a.py: the sandbox refused a network socket".into()];
     let mut steps = rewards::steps();

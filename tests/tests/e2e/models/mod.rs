@@ -77,3 +77,37 @@ fn a_version_keeps_its_files_until_it_is_removed() {
     assert!(ann.json("model remove tone")["bytes_freed"].as_u64().unwrap() > 0);
     wait_until("the files to go", || !is_stored(weights) && !is_stored(base));
 }
+
+#[test]
+fn a_job_is_shown_although_the_card_of_its_parent_is_lost() {
+    fn remove_cards(folder: &Path) {
+        let is_card = |text: String| text.contains("\"adapter_evaluations\"");
+        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                remove_cards(&path);
+            } else if fs::read_to_string(&path).is_ok_and(is_card) {
+                fs::remove_file(path).unwrap();
+            }
+        }
+    }
+    let lab = Lab::new(1);
+    let (_agent, ann) = (lab.agent(), lab.user("ann"));
+    recipe(&ann, "ship", "A ship.", &json!({"max_steps": 1}));
+    ann.json("submit ship.json --wait");
+    ann.json("model register 1 tone");
+    recipe(&ann, "boat", "A boat.", &json!({"max_steps": 1, "init_adapter": "model:tone@1"}));
+    ann.json("submit boat.json --wait");
+    ann.json("job remove 1");
+    let whole = ann.json("job show 2");
+    assert_eq!(whole["provenance"]["earlier_stages"][0]["name"], "ship");
+    assert_eq!(whole.get("provenance_error"), None);
+
+    remove_cards(&lab.data(0).join("blobs"));
+    let shown = ann.json("job show 2");
+    assert_eq!(shown["provenance"]["data"], whole["provenance"]["data"]);
+    assert_eq!(shown["provenance"]["parents"], json!(["model:tone@1"]));
+    let error = shown["provenance_error"].as_str().unwrap();
+    assert!(error.starts_with("the card of ") && error.contains("tone@1"), "{error}");
+    let text = ann.says("job show 2");
+    assert!(text.contains("unknown: the card of ") && text.contains("boat.jsonl"), "{text}");
+}

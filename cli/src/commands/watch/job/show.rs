@@ -57,7 +57,13 @@ impl Show {
                 Err(error) => output.note(&format!("cannot tell what job {id} evaluates: {error}")),
             }
             if job.kind().makes_weights() || job.kind().makes_rows() {
-                card.provenance = Some(provenance_of_job(&client, &job).await?);
+                let (provenance, failure) = provenance_of_job(&client, &job).await;
+                card.provenance = Some(provenance);
+                match failure {
+                    Some(Failure::Error(why)) => card.provenance_error = Some(why.message),
+                    Some(other) => return Err(other),
+                    None => {}
+                }
             }
             if (job.phase == JobPhase::Running || job.kind().serves())
                 && let Some(listed) = listed_job(&client, id).await?
