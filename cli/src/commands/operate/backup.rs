@@ -93,7 +93,7 @@ pub(crate) struct Recover {
 #[derive(Debug, Args)]
 struct Numbers {
     /// Number of the next job, above all that the fleet has given [default: leave out 1,000, and
-    /// one for each second since the oldest job]
+    /// one for each second since the fleet began]
     ///
     /// For `coordinator restore`, the default rises with each restore of the same backup, by at
     /// least 1,000 if the backup's folder is writable.

@@ -57,6 +57,9 @@ pub(super) struct Timeline {
     /// Highest number that a lost history may have given a version of a model.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) versions_lost: u64,
+    /// [`State::earliest_ms`] at the last accepted entry, so that it outlasts the removal of jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) earliest_ms: Option<u64>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -133,12 +136,18 @@ impl State {
     /// Returns how far the lost continuations of this state can have counted.
     ///
     /// Two restores of one backup may share nothing but the time. So the number rises by one each
-    /// second, faster than a fleet uses numbers. It counts from the oldest job, on which earlier and
-    /// later states agree.
+    /// second, faster than a fleet uses numbers. A later state never counts from a later time, so
+    /// it leaves out the numbers that a restore of an earlier state has given.
     fn numbers_used_in_loss(&self, now_ms: u64) -> u64 {
-        let since_ms = self.jobs().next().map_or(self.clock_ms, |job| job.submitted_ms);
-        let seconds = if since_ms == 0 { 0 } else { now_ms.saturating_sub(since_ms) / 1000 };
-        JOBS_SKIPPED_MIN + seconds
+        let passed_ms = self.earliest_ms().map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        JOBS_SKIPPED_MIN + passed_ms / 1000
+    }
+
+    /// Returns the earliest time that the fleet has known; `None` before its clock is read.
+    pub(super) fn earliest_ms(&self) -> Option<u64> {
+        let oldest_job_ms = self.jobs().next().map(|job| job.submitted_ms);
+        let times = [self.timeline.earliest_ms, oldest_job_ms, Some(self.clock_ms)];
+        times.into_iter().flatten().filter(|ms| *ms > 0).min()
     }
 
     /// Turns a state that is in no log into the first one of a new cluster.

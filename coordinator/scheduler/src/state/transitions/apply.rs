@@ -35,6 +35,7 @@ impl State {
         entry.changes.iter_mut().for_each(|change| change.set_now_ms(self.clock_ms));
         let unheard = self.uptime.unheard.clone();
         let (last_job, backup_ms) = (self.last_job(), entry.backup_ms);
+        let earliest_ms = self.earliest_ms();
         let silent = entry
             .changes
             .first()
@@ -43,6 +44,7 @@ impl State {
         let (reply, mut effects) = match self.transition_once(entry) {
             Ok((reply, effects)) => {
                 self.timeline.record(reading.stopwatch, last_job, backup_ms);
+                self.timeline.earliest_ms = earliest_ms;
                 moved.extend(silent.into_iter().filter(|job| self.end_silence(*job, &reading)));
                 (Ok(reply), effects)
             }

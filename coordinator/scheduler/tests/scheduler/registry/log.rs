@@ -2,13 +2,13 @@
 
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
-use fleetune_scheduler::state::{NewHistory, State};
+use fleetune_scheduler::state::{Command, NewHistory, State};
 use fleetune_shared::JobId;
 use fleetune_shared::registry::VersionId;
 use serde_json::json;
 
 use super::{adapter, assert_refused, file};
-use crate::scenario::Fleet;
+use crate::scenario::{Fleet, needs};
 
 /// Returns a fleet that has logged each kind of change. All versions of `gone` are removed.
 fn busy_fleet() -> Fleet {
@@ -96,6 +96,27 @@ fn a_restored_fleet_skips_the_numbers_that_were_used_since_its_backup() {
         assert_eq!(fleet.number_of("q@prod"), Ok(2));
         assert_refused(fleet.number_of("q@500"), "has skipped its number");
     }
+}
+
+#[test]
+fn a_newer_backup_skips_the_numbers_of_an_older_one_although_the_oldest_job_is_removed() {
+    let mut fleet = Fleet::new();
+    fleet.stopwatch = Some((1, 0));
+    fleet.join("one", 10.0, &[]);
+    let without_jobs = fleet.state.clone();
+    fleet.wait(50_000);
+    let job = fleet.submit(needs(1.0));
+    fleet.settle();
+    fleet.finish(job);
+    let older = fleet.state.clone();
+    fleet.wait(50_000);
+    fleet.apply_now(Command::RemoveJobs { jobs: [job].into() }).reply.unwrap();
+    let newer: State = serde_json::from_str(&json!(fleet.state).to_string()).unwrap();
+
+    // The restores are 200, 210 and 220 s after the fleet began.
+    let numbers = [(without_jobs, 201_000), (older, 211_000), (newer, 221_000)]
+        .map(|(it, ms)| (it.next_job_after_loss(ms).0, it.last_version_after_loss(ms)));
+    assert_eq!(numbers, [(1201, 1200), (1212, 1210), (1222, 1220)]);
 }
 
 #[test]
