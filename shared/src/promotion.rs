@@ -189,6 +189,12 @@ impl Promotion {
     }
 }
 
+/// Returns the word for the values that are better in a direction.
+#[must_use]
+pub fn better_end(direction: SweepGoal) -> &'static str {
+    if direction == SweepGoal::Maximize { "higher" } else { "lower" }
+}
+
 impl fmt::Display for GateTest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let data = &self.data;
@@ -210,7 +216,7 @@ impl fmt::Display for GateTest {
             Some(p) => format!("p = {p:.3}"),
             None => "no stored answers to test".into(),
         };
-        let end = if *direction == SweepGoal::Maximize { "higher" } else { "lower" };
+        let end = better_end(*direction);
         write!(f, "{verdict} on {data}: {score} {before:.4} to {after:.4} ")?;
         write!(f, "({end} is better, {rows} rows, {chance})")
     }

@@ -19,7 +19,7 @@ pub use crate::model_names::{
 };
 pub use crate::promotion::{
     GATE_TESTS_MAX, GateDecision, GateDemand, GateJobs, GateTest, Promotion, PromotionOutcome,
-    ScoreChange, ScoreGoal,
+    ScoreChange, ScoreGoal, better_end,
 };
 pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
 pub use origin_test::as_test_of_origin;

@@ -11,7 +11,7 @@ use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::registry::{
-    GateDemand, GateTest, ModelVersion, ScoreChange, ScoreGoal, TestScores,
+    GateDemand, GateTest, ModelVersion, ScoreChange, ScoreGoal, TestScores, better_end,
 };
 use fleetune_shared::trained_rows::TrainedRows;
 
@@ -35,24 +35,38 @@ const BOTH_SCORE_ZERO: &str =
 pub struct Criterion {
     /// Score by which the candidate's training chose its weights.
     main: Option<MainScore>,
-    /// Stated directions. The first one of a score counts.
-    goals: Vec<ScoreGoal>,
+    /// Directions that the request, the candidate's training and the incumbent's training state.
+    goals: [Option<ScoreGoal>; 3],
 }
 
 impl Criterion {
     /// Returns that of a candidate, which comes first, and an incumbent. The training of each may state the
-    /// direction of its own score, and the `goal` of a request overrules both.
+    /// direction of its own score, and the `goal` of a request overrules both if they agree.
     #[must_use]
     pub fn of(goal: Option<ScoreGoal>, versions: [&ModelVersion; 2]) -> Self {
         let stated =
             |it: &ModelVersion| Some(ScoreGoal { score: it.main.clone()?, direction: it.goal? });
-        let goals = goal.into_iter().chain(versions.into_iter().filter_map(stated)).collect();
-        Self { main: versions[0].main.clone(), goals }
+        let [new, old] = versions.map(stated);
+        Self { main: versions[0].main.clone(), goals: [goal, new, old] }
     }
 
-    fn direction(&self, score: &str) -> SweepGoal {
-        let stated = self.goals.iter().find(|it| it.score.is(score));
-        stated.map_or_else(|| usual_goal(score), |it| it.direction)
+    /// Returns the direction of a score, or an obstacle if the two trainings have opposite ones.
+    fn direction(&self, score: &str) -> Result<SweepGoal, String> {
+        let [asked, new, old] = self
+            .goals
+            .each_ref()
+            .map(|goal| goal.as_ref().filter(|it| it.score.is(score)).map(|it| it.direction));
+        // A request has the direction of the candidate's earlier stage, if the last one states none.
+        if let (Some(own), Some(other)) = (new.or(asked), old)
+            && own != other
+        {
+            let [own, other] = [own, other].map(better_end);
+            return Err(format!(
+                "{own} `{score}` is better for the new version, and {other} for the present one; \
+                 correct `greater_is_better`, or set the alias without a gate"
+            ));
+        }
+        Ok(asked.or(new).or(old).unwrap_or_else(|| usual_goal(score)))
     }
 }
 
@@ -93,18 +107,19 @@ pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<
     if !new.is_measured_like(old, score) {
         return None;
     }
-    let (demand, direction) = (GateDemand::NotKnownWorse, criterion.direction(score));
-    let (gain, rows) = (gain_of(direction, after - before), new.rows);
-    let change =
-        ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None };
+    let demand = GateDemand::NotKnownWorse;
+    let found = criterion.direction(score).map(|direction| {
+        let (gain, rows) = (gain_of(direction, after - before), new.rows);
+        ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None }
+    });
     Some(GateTest {
         data: new.rows_name.clone(),
         demand,
-        passed: meets(demand, &change),
+        passed: found.as_ref().is_ok_and(|change| meets(demand, change)),
         candidate: new.evaluation,
         incumbent: old.evaluation,
-        change: Some(change),
-        obstacle: None,
+        obstacle: found.as_ref().err().cloned(),
+        change: found.ok(),
     })
 }
 
@@ -149,7 +164,7 @@ fn paired_change(
     let main = MainScore::of_evaluation(criterion.main.as_ref(), scorers, &shared);
     let main = main.ok_or(NO_SCORED_ANSWERS)?;
     require_comparable(main.name(), [new.job, old.job])?;
-    change_in(main.name(), criterion.direction(main.name()), answers.into())
+    change_in(main.name(), criterion.direction(main.name())?, answers.into())
 }
 
 /// Returns an error unless two evaluations were given the same rows, and have measured a score alike.
@@ -305,8 +320,8 @@ mod tests {
     fn a_goal_sets_the_direction_of_its_own_score() {
         let [new, old] = [0.25, 0.85].map(|wer| kept(wer, (None, "a"), 8));
         let text = |score| {
-            let goals =
-                vec![ScoreGoal { score: MainScore::of_training(score), direction: Minimize }];
+            let goal = ScoreGoal { score: MainScore::of_training(score), direction: Minimize };
+            let goals = [Some(goal), None, None];
             kept_test(&Criterion { main: None, goals }, [&new, &old]).unwrap().to_string()
         };
         assert!(
@@ -315,6 +330,40 @@ mod tests {
         assert!(
             text("cer").starts_with("worse on test.csv: wer 0.8500 to 0.2500 (higher is better")
         );
+    }
+
+    /// Returns that of a request, a candidate and an incumbent with these directions of `wer`.
+    fn stating(directions: [Option<SweepGoal>; 3]) -> Criterion {
+        let goal = |direction| ScoreGoal { score: MainScore::of_training("wer"), direction };
+        Criterion { main: None, goals: directions.map(|it| it.map(goal)) }
+    }
+
+    #[test]
+    fn trainings_with_opposite_directions_give_none() {
+        let (up, down) = (Some(Maximize), Some(Minimize));
+        for (stated, expected) in [
+            ([None, up, down], None),
+            ([None, down, up], None),
+            ([down, down, up], None),
+            ([down, None, up], None),
+            ([down, up, up], down),
+            ([None, down, down], down),
+            ([None, None, down], down),
+            ([None, None, None], up),
+        ] {
+            assert_eq!(stating(stated).direction("wer").ok(), expected, "{stated:?}");
+            assert_eq!(stating(stated).direction("cer"), Ok(Maximize));
+        }
+    }
+
+    #[test]
+    fn opposite_directions_also_keep_an_alias_without_a_gate() {
+        let [new, old] = [0.85, 0.25].map(|wer| kept(wer, (None, "a"), 8));
+        let criterion = stating([None, Some(Maximize), Some(Minimize)]);
+        let test = kept_test(&criterion, [&new, &old]).unwrap();
+        let start =
+            "not comparable on test.csv: higher `wer` is better for the new version, and lower";
+        assert!(!test.passed && test.to_string().starts_with(start), "{test}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::serving::with;
 use crate::sweeps::commands::Lab;
 
 const GATED: &str = "name: p
@@ -83,6 +84,18 @@ fn a_gate_follows_the_direction_of_the_recipe_and_its_evidence_outlasts_the_jobs
         json!([moved["to"], change["rows"], change["direction"]]),
         json!([2, 5, "minimize"])
     );
+}
+
+#[test]
+#[ignore = "slow"]
+fn trainings_with_opposite_directions_keep_the_alias() {
+    let lab = lab_with(GATED);
+    lab.recipe("sft", &with(lower_is_better(1), &json!({"greater_is_better": true})));
+    lab.run("pipeline p.yaml --wait", 0, "model:m@prod");
+    lab.recipe("sft", &lower_is_better(2));
+    let obstacle = "lower `rougeL` is better for the new version, and higher for the present one";
+    lab.run("pipeline p.yaml --wait", 3, obstacle);
+    lab.run(&promote("--no-worse-on"), 3, obstacle);
 }
 
 #[test]
