@@ -1,4 +1,6 @@
 // Tests the list of registered models, a model's page, and the moves of its aliases.
+const fs = require("node:fs");
+const path = require("node:path");
 const { userOf } = require("./fleet.cjs");
 
 const NOTE = "<img src=x>";
@@ -69,6 +71,32 @@ async function testWarning(tools, name, data) {
   check("a model warns of scores that are not comparable", isNamed, warning);
 }
 
+/**
+ * Moves `prod` to the second version through its gate, on a file whose name has markup.
+ * @param {import("./fleet.cjs").Tools} tools
+ * @param {string} name
+ * @param {string} data
+ */
+async function testEvidence(tools, name, data) {
+  const { page, viewer, fleetune, check } = tools;
+  const rows = path.join(path.dirname(data), `${NOTE}.jsonl`);
+  fs.copyFileSync(data, rows);
+  // Longer answers than in any stored test, whose file has another name.
+  const gate = ["--no-worse-on", rows, "--max-new-tokens", "9"];
+  fleetune(["model", "alias", `${name}@1`, "prod"]);
+  fleetune(["model", "promote", `${name}@2`, "prod", ...gate]);
+  const { score, before, after } = fleetune(["model", "show", name]).history[0].tests[0].change;
+  const expected = `no worse on ${NOTE}.jsonl: ${score} ${before.toFixed(4)} to ${after.toFixed(4)} (higher is better, `;
+  for (const reader of [page, viewer]) {
+    const { text, visit } = userOf(reader, tools);
+    await visit(`/models/${name}`, "#history table");
+    const found = await text("#history tbody tr:first-child .evidence");
+    const isText = found.startsWith(expected) && !(await reader.$("#history img"));
+    check("a move through a gate has its evidence as text", isText, found);
+    check("other moves have none", (await text("#history .evidence")) === found);
+  }
+}
+
 async function test(tools, name, data) {
   const { page, viewer, fleetune, check } = tools;
   const { text } = userOf(page, tools);
@@ -80,6 +108,7 @@ async function test(tools, name, data) {
   check("the page says how to use it", (await text("#usage pre")).includes(`fleetune chat model:${name}@prod`));
   await testAliases(tools, name);
   await testWarning(tools, name, data);
+  await testEvidence(tools, name, data);
 
   await userOf(viewer, tools).visit(`/models/${name}`, "#versions table");
   check("a viewer moves no alias and gets no link to a job", !(await viewer.$("#aliases button, #versions a")));

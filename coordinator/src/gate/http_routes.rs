@@ -401,7 +401,7 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
 - `versions`: each has `version`, `aliases`, `author`, `registered_ms`, `note`, `from`, `job`, `kind`,
     `base`, `bytes`, `validation` and `tests`.
 - `history`: each change of an alias, with `alias`, `from`, `to`, `user`, `at_ms` and
-    [the `tests` of its gate](json.md#a-promotion).
+    [the `tests` of its gate](json.md#a-promotion). `evidence` has a line of text for each test.
 - `can_change`: whether the model is yours, or you are an admin.
 - `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
 - `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.

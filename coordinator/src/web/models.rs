@@ -114,7 +114,7 @@ fn model_json(visit: &Visit, view: &ModelView) -> Value {
     let moved = |it: &AliasMove| {
         json!({
             "alias": it.alias, "from": it.from, "to": it.to, "user": it.user, "at_ms": it.at_ms,
-            "tests": it.tests,
+            "tests": it.tests, "evidence": Vec::from_iter(it.tests.iter().map(ToString::to_string)),
         })
     };
     json!({

@@ -51,6 +51,7 @@ const HISTORY_COLUMNS = [
   { title: "To", classes: "inline", label: "to", cell: (move) => move.to ?? "removed" },
   { title: "User", classes: "inline", cell: (move) => orDash(move.user) },
   { title: "Time", classes: "inline", cell: (move) => moment(move.at_ms) },
+  { title: "Evidence", cell: (move) => move.evidence.map((line) => html`<p class="evidence">${visible(line)}</p>`) },
 ];
 
 /** Fills the element `#key` with the page of `model[key]` that the address names. */
@@ -110,7 +111,7 @@ start("Models", ROUTE, (first) => {
     "#main",
     html`<div class="head"><div><h1>${first.name}</h1><p class="muted" id="facts"></p><div id="warnings"></div></div></div>
       ${section("aliases", "Aliases")}${section("versions", "Versions")}
-      <div class="side even">${section("history", "History of the aliases")}${section("usage", "Use it")}</div>`,
+      ${section("history", "History of the aliases")}${section("usage", "Use it")}`,
   );
   draw(first);
 });
