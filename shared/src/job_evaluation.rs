@@ -27,7 +27,7 @@ const ITERATIONS: &str = "max_tool_calling_iterations";
 /// options are read.
 const PROBABILITY: &str = "probability";
 /// Option that counts as a part of the token limit, and so concerns no likelihood.
-const LIMIT_FOLLOWS: &str = "limit_follows_answers";
+pub const LIMIT_FOLLOWS: &str = "limit_follows_answers";
 
 /// Returns whether the scores of an evaluation show that it generated nothing, so that its token limit had no effect.
 #[must_use]

@@ -9,9 +9,8 @@ use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
-use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::{TRAINED_PROMPTS_FILE, trained_prompts_file};
 use fleetune_shared::{ArtifactFile, ArtifactKind, FileName, JobId, JobRef};
-use fleetune_train::trained_prompts::TrainedPrompts;
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
@@ -173,8 +172,7 @@ pub(crate) async fn prompts_of_version(
     files.extend(version.prompts.iter().map(|it| it.file.clone()));
     files.dedup_by_key(|file| file.blob);
     for (index, file) in files.iter_mut().enumerate() {
-        file.name =
-            FileName::try_from(TrainedPrompts::file_name(index)).expect("the name is valid");
+        file.name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
     }
     Ok(files)
 }

@@ -421,6 +421,22 @@ An alias that does not exist is created.
 The reply is the model after the change.",
         },
         RouteRow {
+            heading: "Evaluate versions",
+            routes: &["POST /api/registry/{name}/evaluations"],
+            rule: SUBMIT,
+            text: "\
+The body is a file of rows, of at most 2 MiB.
+The query takes these keys:
+
+- `versions`: one number, or two with a comma.
+- `file`: the name of the file, such as `test.csv`. Its extension tells the format.
+- `scorers`: names of built-in scorers, with commas. A version that was trained with scorers needs it.
+- `max_new_tokens`: an optional limit, as in `eval`.
+
+The reply has the `ids` of the new jobs in the order of `versions`, and `warnings`.
+A version that was trained with tools or images is refused.",
+        },
+        RouteRow {
             heading: "Promote a version",
             routes: &["POST /api/registry/{name}/promotions"],
             rule: SET_ALIAS,
@@ -432,7 +448,7 @@ The body has these keys:
 - `from`: the number of the version that has the alias; leave it out for a new alias.
 - `tests`: for each file, a `demand`, which is `better` or `no_worse`, and the numbers of two finished
     evaluation jobs: `candidate` and `incumbent`.
-    The `tests` of a version name its jobs.
+    The `tests` of a version name its jobs, and [a request makes new ones](registry.md#promote-over-http).
     An optional `goal` has the name of a `score` and its `direction`, which is `minimize` or `maximize`.
 
 The reply is [the promotion](json.md#a-promotion), also if its `outcome` is `rejected`.",

@@ -3,6 +3,7 @@
 //! ```text
 //!   source ──draft──▶ version, its card as a blob ──register──▶ copies on a majority ──▶ the log
 //!   all other stages of a pipeline succeed ──▶ pipelines ──▶ the same way
+//!   version + rows over HTTP ──▶ evaluation ──▶ a job
 //!   evaluation job ends ──▶ scores ──▶ the log
 //!   answers of two versions ──▶ promotion ──▶ the log
 //!   the log ──▶ records: one file for each model, in case the database is lost
@@ -12,6 +13,7 @@
 
 mod changes;
 mod draft;
+mod evaluation;
 pub(crate) mod pipelines;
 mod promotion;
 pub(crate) mod records;
@@ -21,6 +23,7 @@ mod views;
 
 pub(crate) use changes::{remove, set_alias, transfer};
 pub use draft::CARD_BYTES_MAX;
+pub(crate) use evaluation::measured_version;
 pub(crate) use promotion::promote;
 pub(crate) use register::register;
 pub(crate) use views::{list, model, version};

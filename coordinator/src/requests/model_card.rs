@@ -57,7 +57,10 @@ pub(crate) async fn card_of_version(
     card.map_err(|why| Error::Internal(format!("the card of a version: {why}")))
 }
 
-async fn read(coordinator: &Arc<Coordinator>, file: &ArtifactFile) -> Result<Vec<u8>, Error> {
+pub(crate) async fn read(
+    coordinator: &Arc<Coordinator>,
+    file: &ArtifactFile,
+) -> Result<Vec<u8>, Error> {
     let mut chunks = coordinator.read_blob(file.blob, (0, 0), ()).await?;
     let mut content = Vec::new();
     while let Some(chunk) = chunks.next().await {

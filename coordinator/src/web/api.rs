@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -315,14 +315,19 @@ pub(super) async fn ask(
     Ok(Json(json!({"ids": ids, "warnings": warnings})))
 }
 
-/// Stores `text`, and returns it as a data file of a job.
-async fn data_input(visit: &Visit, name: &str, text: String) -> Result<Input, WebError> {
-    let blob = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
+/// Stores `content`, and returns it as a data file of a job.
+pub(super) async fn data_input(
+    visit: &Visit,
+    name: &str,
+    content: impl Into<Bytes>,
+) -> Result<Input, WebError> {
+    let content: Bytes = content.into();
+    let blob = BlobHash(*blake3::hash(&content).as_bytes());
     let name =
         FileName::try_from(name.to_owned()).map_err(|error| Error::Internal(error.to_string()))?;
-    let file = ArtifactFile { name, blob, bytes: ByteSize(text.len() as u64) };
+    let file = ArtifactFile { name, blob, bytes: ByteSize(content.len() as u64) };
     let blobs = visit.coordinator.blobs.clone();
-    spawn_blocking(move || blobs.put(blob, text.as_bytes())).await??;
+    spawn_blocking(move || blobs.put(blob, &content[..])).await??;
     Ok(Input { role: InputRole::Data, file })
 }
 

@@ -131,6 +131,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/registry", get(models::list))
         .route("/api/registry/{name}", get(models::model))
         .route("/api/registry/{name}/aliases", post(models::set_alias))
+        .route("/api/registry/{name}/evaluations", post(models::evaluate))
         .route("/api/registry/{name}/promotions", post(models::promote))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))

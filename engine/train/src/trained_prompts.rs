@@ -19,7 +19,7 @@ use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::recipe::defaults::EvalDefaults;
 use fleetune_shared::registry::WITHHELD_PROMPTS;
-use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::{TRAINED_PROMPTS_FILE, trained_prompts_file};
 use fleetune_shared::{Notice, Recipe, TrainOrder};
 
 use crate::{EngineError, Result};
@@ -116,7 +116,7 @@ impl TrainedPrompts {
         let mut all = Self::default();
         for folder in weights.into_iter().filter(|path| path.is_dir()) {
             for index in 0.. {
-                let part = Self::read_file(&folder.join(Self::file_name(index)))?;
+                let part = Self::read_file(&folder.join(trained_prompts_file(index)))?;
                 if part.stages.is_empty() {
                     break;
                 }
@@ -124,16 +124,6 @@ impl TrainedPrompts {
             }
         }
         Ok(all)
-    }
-
-    /// Returns the name of a file in a folder of weights. Only a downloaded version has more than the first: one
-    /// for each version that it continues.
-    #[must_use]
-    pub fn file_name(index: usize) -> String {
-        match index {
-            0 => TRAINED_PROMPTS_FILE.to_owned(),
-            _ => format!("{TRAINED_PROMPTS_FILE}.{index}"),
-        }
     }
 
     /// Does the same for work with these `defaults`. Work that leaves no rows out can do without them, and

@@ -10,3 +10,13 @@ pub const VALIDATION_ROWS_FILE: &str = "validation_rows.json";
 /// File with the labels that a classifier gave to some training rows, if its validation rows left the check of the
 /// result in doubt. The file quotes no question.
 pub const TRAINING_ANSWERS_FILE: &str = "training_answers.jsonl";
+
+/// Returns the name of a file with hashes of prompts in a folder of weights. Only a registered version has more
+/// than the first: one for each version that it continues.
+#[must_use]
+pub fn trained_prompts_file(index: usize) -> String {
+    match index {
+        0 => TRAINED_PROMPTS_FILE.to_owned(),
+        _ => format!("{TRAINED_PROMPTS_FILE}.{index}"),
+    }
+}

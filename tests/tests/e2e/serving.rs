@@ -67,6 +67,14 @@ impl Api {
         request.json(body).send().unwrap()
     }
 
+    /// Posts the content of a file, as `curl --data-binary` does.
+    pub(crate) fn upload(&self, path: &str, content: &str) -> Response {
+        let request = self.client.post(format!("{}{path}", self.url));
+        let request = request.header("authorization", &self.authorization);
+        let request = request.header("content-type", "application/x-www-form-urlencoded");
+        request.body(content.to_owned()).send().unwrap()
+    }
+
     /// Sends a request that declares a body of `bytes`, and returns its connection.
     fn post_raw(&self, bytes: usize, body: &str) -> TcpStream {
         let address = self.url.split('/').nth(2).unwrap();

@@ -1,4 +1,4 @@
-//! The private hashes of prompts that a new version keeps.
+//! The private hashes of prompts that a new version keeps, and that an evaluation of a version gets.
 //!
 //! A job gets from a version only the hashes that match its own rows. So its result lacks the others, and so does
 //! each result that is made from it.
@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use fleetune_shared::registry::{ModelFileSet, ModelVersion, PrivatePrompts, is_tensor_file};
-use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
-use fleetune_shared::{Artifact, ArtifactFile, Input, InputRole};
+use fleetune_shared::result_files::{TRAINED_PROMPTS_FILE, trained_prompts_file};
+use fleetune_shared::{Artifact, ArtifactFile, FileName, Input, InputRole};
 
 use crate::state::registry::Registry;
 use crate::state::{Job, Phase, State};
@@ -31,6 +31,31 @@ pub fn private_prompts(
         }
     }
     all
+}
+
+/// Returns the files of a version as the inputs of an evaluation, for a user who `owns` what belongs to some users.
+/// They have the hashes that this user may read, so that the job leaves out the rows that the version has learned.
+#[must_use]
+pub fn inputs_with_prompts(
+    state: &State,
+    version: &ModelVersion,
+    owns: impl Fn(&str) -> bool,
+) -> Vec<Input> {
+    let (mut inputs, role) = (version.weights.inputs(), version.weights.artifact().input_role());
+    let is_withheld = |it: &Input| it.role == role && it.file.name.as_str() == TRAINED_PROMPTS_FILE;
+    let Some(at) = inputs.iter().position(is_withheld) else { return inputs };
+    let (withheld, all) = (inputs.remove(at).file, prompts_of(state, version));
+    let mut files =
+        Vec::from_iter(all.iter().filter(|it| owns(&it.user)).map(|it| it.file.clone()));
+    // That file tells the job that prompts are missing.
+    if files.is_empty() || files.len() < all.len() {
+        files.push(withheld);
+    }
+    for (index, file) in files.into_iter().enumerate() {
+        let name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
+        inputs.push(Input { role, file: ArtifactFile { name, ..file } });
+    }
+    inputs
 }
 
 /// Returns the versions whose weights are among `inputs`, or among those of the jobs that led to them. Only the

@@ -229,6 +229,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/sweeps/{name}/stop", none(), "oa", true),
         ("POST /api/pipelines/{name}/stop", none(), "oa", true),
         ("POST /api/registry/{name}/aliases", json(r#"{"alias": "a", "version": 1}"#), "oa", true),
+        ("POST /api/registry/{name}/evaluations", none(), "soac", true),
         (
             "POST /api/registry/{name}/promotions",
             json(r#"{"alias": "c", "version": 1}"#),

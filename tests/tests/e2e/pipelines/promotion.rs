@@ -1,8 +1,9 @@
-//! The gate of an alias, in a pipeline and on the command line.
+//! The gate of an alias, in a pipeline, on the command line and over HTTP.
 
+use fleetune_tests::wait_until;
 use serde_json::{Value, json};
 
-use crate::serving::with;
+use crate::serving::{Api, read, with};
 use crate::sweeps::commands::Lab;
 
 const GATED: &str = "name: p
@@ -113,4 +114,52 @@ fn a_stage_without_a_gate_compares_the_stored_answers_or_else_the_kept_scores() 
     assert_eq!(change_of(2), json!(["rougeL", "minimize", true]));
     lab.run("job remove 1-6 --yes", 0, "");
     assert_eq!(change_of(3), json!(["rougeL", "minimize", false]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
+    let lab = lab_with(GATED);
+    for (seed, learned) in [(1, "lead"), (2, "zinc")] {
+        lab.write("train.jsonl", &rows(&[learned, "iron"]));
+        lab.recipe("sft", &with(lower_is_better(seed), &json!({"dataset_name": "train.jsonl"})));
+        lab.run("submit sft.yaml --wait", 0, "");
+        lab.run(&format!("model register {seed} m"), 0, "");
+    }
+    lab.run("model alias m@1 prod", 0, "");
+    lab.run("job remove 1-2 --yes", 0, "");
+
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused");
+    let test = rows(&["zinc", "jade", "moss", "clay", "flax", "opal"]);
+    let evaluate =
+        |query: &str| read(api.upload(&format!("/registry/m/evaluations?{query}"), &test));
+    for (query, expected, why) in [
+        ("versions=2,1&file=test.jsonl", 400, "was trained with scorers"),
+        ("versions=2,9&file=test.jsonl&scorers=rougeL", 409, "no version 9"),
+        ("versions=prod&file=test.jsonl&scorers=rougeL", 400, "one or two numbers"),
+        ("versions=2&file=eval_options.json&scorers=rougeL", 400, "a name of rows"),
+    ] {
+        let (status, reply) = evaluate(query);
+        assert!(status == expected && reply.to_string().contains(why), "{query}: {status} {reply}");
+    }
+    let (status, reply) = evaluate("versions=2,1&file=test.jsonl&scorers=rougeL&max_new_tokens=2");
+    assert_eq!((status, &reply["ids"]), (200, &json!([3, 4])), "{reply}");
+    for id in [3, 4] {
+        let phase = || api.get(&format!("/jobs/{id}")).1["job"]["phase"].clone();
+        wait_until("an evaluation to succeed", || phase() == "succeeded");
+    }
+
+    let promote_if = |demand: &str| {
+        let tests = json!([{"demand": demand, "candidate": 3, "incumbent": 4}]);
+        let body = json!({"alias": "prod", "version": 2, "from": 1, "tests": tests});
+        let (status, reply) = read(api.send("/registry/m/promotions", &body));
+        json!([status, reply["outcome"]])
+    };
+    assert_eq!(promote_if("better"), json!([200, "rejected"]));
+    assert_eq!(promote_if("no_worse"), json!([200, "promoted"]));
+    let (_, model) = api.get("/registry/m");
+    assert_eq!(model["aliases"], json!({"prod": 2}));
+    let evidence = model["history"][0]["evidence"][0].as_str().unwrap();
+    let start = "no worse on test.jsonl: rougeL 0.0000 to 0.0000 (lower is better, 5 rows";
+    assert!(evidence.starts_with(start), "{evidence}");
 }
