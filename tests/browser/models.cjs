@@ -90,10 +90,10 @@ async function testEvidence(tools, name, data) {
   for (const reader of [page, viewer]) {
     const { text, visit } = userOf(reader, tools);
     await visit(`/models/${name}`, "#history table");
-    const found = await text("#history tbody tr:first-child .evidence");
+    const found = await text("#history tbody tr:first-child .test");
     const isText = found.startsWith(expected) && !(await reader.$("#history img"));
     check("a move through a gate has its evidence as text", isText, found);
-    check("other moves have none", (await text("#history .evidence")) === found);
+    check("other moves have none", (await text("#history .test")) === found);
   }
 }
 

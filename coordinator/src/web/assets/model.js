@@ -51,7 +51,7 @@ const HISTORY_COLUMNS = [
   { title: "To", classes: "inline", label: "to", cell: (move) => move.to ?? "removed" },
   { title: "User", classes: "inline", cell: (move) => orDash(move.user) },
   { title: "Time", classes: "inline", cell: (move) => moment(move.at_ms) },
-  { title: "Evidence", cell: (move) => move.evidence.map((line) => html`<p class="evidence">${visible(line)}</p>`) },
+  { title: "Evidence", cell: (move) => move.evidence.map((line) => html`<p class="test">${visible(line)}</p>`) },
 ];
 
 /** Fills the element `#key` with the page of `model[key]` that the address names. */
