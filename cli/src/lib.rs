@@ -44,7 +44,6 @@ use fleet::Logins;
 use output::{Mode, Output, Topic};
 
 /// Runs the program with the arguments of the process.
-#[must_use]
 pub fn run() -> ExitCode {
     let begun = Instant::now();
     let typed = Vec::from_iter(std::env::args_os());

@@ -119,7 +119,7 @@ impl OverwriteArgs {
             existing
         };
         let keeps = decide(found, self.overwrite, flag, path)?;
-        Ok(FileOutput { target: Some(target).filter(|_| !is_stream(path)), keeps })
+        Ok(FileOutput { target: (!is_stream(path)).then_some(target), keeps })
     }
 
     /// Returns the folder of `--out` as the place for the result of a command that reads `inputs`.

@@ -18,7 +18,8 @@ fn pythia(folder: &Path, offset: f32) {
     for (name, tensor) in tensors.tensors() {
         if name.ends_with("query_key_value.bias") {
             let (start, end) = tensor.data_offsets;
-            let values = bytes[8 + header..][start..end].as_chunks_mut::<4>().0.iter_mut().enumerate();
+            let values =
+                bytes[8 + header..][start..end].as_chunks_mut::<4>().0.iter_mut().enumerate();
             // Of a head's 48 outputs, 24 to 31 are keys without rotation.
             let keys = values.filter(|(at, _)| (24..32).contains(&(at % 48)));
             keys.for_each(|(_, value)| value.copy_from_slice(&offset.to_le_bytes()));

@@ -224,7 +224,7 @@ impl Chat {
                             Err(failure @ Failure::Error(_))
                                 if is_terminal && !has_lasting_fault() =>
                             {
-                                output.fail(&failure);
+                                let _ = output.fail(&failure);
                             }
                             answered => answered?,
                         }

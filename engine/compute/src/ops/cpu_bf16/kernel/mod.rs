@@ -427,10 +427,7 @@ mod tests {
                     let mut work = MicroKernel::with(unit);
                     // The second pass omits the second factor.
                     for count in [2, 1] {
-                        work.load_rows(
-                            rows,
-                            [Some(lefts[0]), (count == 2).then_some(lefts[1])],
-                        );
+                        work.load_rows(rows, [Some(lefts[0]), (count == 2).then_some(lefts[1])]);
                         // Only the requested columns are written, and existing values are added.
                         let columns = width - 3;
                         let mut out = vec![1.0f32; rows * 60];
