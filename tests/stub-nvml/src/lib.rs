@@ -62,19 +62,22 @@ impl Stub {
     }
 }
 
-/// Returns the path of the library. cargo puts it next to the test that depends on this package, or
-/// one folder above.
+/// Returns the path of the library. Cargo gives each build of this package a folder of its own, as in
+/// `debug/build/fleetune-stub-nvml/HASH/out`, and the newest build is taken.
 ///
 /// # Errors
 /// If the library was not built.
 pub fn library() -> io::Result<PathBuf> {
     let program = env::current_exe()?;
     let name = format!("{}fleetune_stub_nvml{}", env::consts::DLL_PREFIX, env::consts::DLL_SUFFIX);
-    program
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .flat_map(|folder| [folder.join(&name), folder.join("deps").join(&name)])
-        .find(|path| path.is_file())
-        .ok_or_else(|| io::Error::other(format!("{name} is not beside {}", program.display())))
+    let missing = || io::Error::other(format!("{name} was not built with {}", program.display()));
+    let mut places = program.ancestors().map(|it| it.join("build").join(env!("CARGO_PKG_NAME")));
+    let mut built = Vec::new();
+    for build in fs::read_dir(places.find(|it| it.is_dir()).ok_or_else(missing)?)? {
+        let library = build?.path().join("out").join(&name);
+        if library.try_exists()? {
+            built.push((library.metadata()?.modified()?, library));
+        }
+    }
+    built.into_iter().max().map(|(_, library)| library).ok_or_else(missing)
 }
