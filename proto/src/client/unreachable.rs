@@ -101,6 +101,8 @@ const NO_ANSWER: &str = "no answer; is the address right, and is a firewall in b
 pub(super) fn is_transport(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
         || (status.code() == Code::Unknown && status.message().contains("transport error"))
+        // tonic drops the status of a reply that ends within a message.
+        || (status.code() == Code::Internal && status.message().starts_with("Unexpected EOF decoding"))
 }
 
 /// Returns whether a coordinator has answered that it cannot serve now, as during an election.
