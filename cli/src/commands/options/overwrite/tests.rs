@@ -199,8 +199,8 @@ fn a_result_is_kept_if_a_command_changes_it_or_fails_halfway() {
 
 /// Arguments with a path that no command writes to, and the folders of services.
 const NOT_OUTPUTS: &str = "adapter adapters allow_reward_python api_key_file backup base base_gguf \
-    config data data_dir file hub_token_file images model named order python recipe replay script \
-    sweep_file tls_cert tls_key trainer what";
+    better_on config data data_dir file hub_token_file images model named no_worse_on order python \
+    recipe replay script sweep_file tls_cert tls_key trainer what";
 
 /// Returns each other argument with a path, as in `job plot: out`.
 fn outputs_of(command: &clap::Command, words: &str) -> Vec<String> {
