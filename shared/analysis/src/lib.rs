@@ -18,6 +18,7 @@ mod difference;
 pub mod labels;
 mod lines;
 pub mod marks;
+pub mod printable;
 mod prompts;
 mod resampling;
 pub mod score;

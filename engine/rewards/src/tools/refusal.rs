@@ -1,5 +1,7 @@
 //! Results of calls for which no Python has raised an exception.
 
+use fleetune_analysis::printable::is_printable;
+
 use super::messages::CallResult;
 
 /// Returns TRL's result for an error: Python's `str({"error": message})`.
@@ -18,12 +20,6 @@ fn python_repr(text: &str) -> String {
         (_, code) => format!("\\U{code:08x}"),
     };
     format!("{quote}{}{quote}", String::from_iter(text.chars().map(escaped)))
-}
-
-/// Rust and Python escape the same categories of Unicode, except for quotes and for a combining mark at
-/// the start of a text.
-fn is_printable(c: char) -> bool {
-    c.is_ascii_graphic() || format!("a{c}").escape_debug().count() == 2
 }
 
 #[cfg(test)]

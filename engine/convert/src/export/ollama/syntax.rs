@@ -3,6 +3,8 @@
 //! A Modelfile has no escapes: `"""` ends a value, and Ollama drops characters that Go cannot
 //! print. Texts of the chat template are therefore written as Go strings, which have escapes.
 
+use fleetune_analysis::printable::is_printable;
+
 use super::calls::CallLayout;
 use super::layout::{PromptLayout, SystemPlace};
 
@@ -42,10 +44,6 @@ fn value(text: &str) -> Option<String> {
     let is_kept = |c: char| is_printable(c) || ['\n', '\t'].contains(&c);
     let quotes = if text.contains(['"', '\n']) { QUOTES } else { "\"" };
     (text.chars().all(is_kept) && !text.contains(QUOTES)).then(|| format!("{quotes}{text}{quotes}"))
-}
-
-fn is_printable(c: char) -> bool {
-    if c.is_ascii() { !c.is_ascii_control() } else { c.escape_debug().len() == 1 }
 }
 
 /// Returns `text` as a string of Go.
@@ -214,6 +212,7 @@ mod tests {
         assert_eq!(value("é \"b\"\n").unwrap(), "\"\"\"é \"b\"\n\"\"\"");
         assert_eq!(value("a\"\"\"\nFROM other"), None);
         assert_eq!(value("a\u{a0}b"), None);
+        assert_eq!(value("नमस्ते").unwrap(), "\"नमस्ते\"");
         assert_eq!(string("\"\"\"}}\\\n'｜\u{a0}\r"), r#""\"\"\"}}\\\n'｜\U000000a0\U0000000d""#);
     }
 
