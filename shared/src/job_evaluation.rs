@@ -20,7 +20,8 @@ use crate::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, TrainSummary, Work,
 };
 
-const MAX_NEW_TOKENS: &str = "max_new_tokens";
+/// Name of the setting for the token limit.
+pub const MAX_NEW_TOKENS: &str = "max_new_tokens";
 const TOOLS: &str = "tools";
 const ITERATIONS: &str = "max_tool_calling_iterations";
 /// Option that changes no score, so an evaluation with it counts as the one without it, once its
@@ -28,6 +29,9 @@ const ITERATIONS: &str = "max_tool_calling_iterations";
 const PROBABILITY: &str = "probability";
 /// Option that counts as a part of the token limit, and so concerns no likelihood.
 pub const LIMIT_FOLLOWS: &str = "limit_follows_answers";
+/// File in the result of a job that has this option, although no row can raise its limit. The command line leaves the
+/// option out for such rows, but the coordinator reads none.
+pub const FIXED_LIMIT_FILE: &str = "fixed_limit.json";
 
 /// Returns whether the scores of an evaluation show that it generated nothing, so that its token limit had no effect.
 #[must_use]
@@ -49,6 +53,8 @@ pub struct JobEvaluation {
     max_new_tokens: Option<u32>,
     /// Whether rows with longer expected answers get a higher limit; `false` until the options are read.
     limit_follows: bool,
+    /// Whether the result has the [`FIXED_LIMIT_FILE`].
+    has_fixed_limit: bool,
     /// Hash of the result's record of [`TrainedRows`].
     trained_rows: Option<BlobHash>,
     /// Options that differ from their defaults.
@@ -73,8 +79,10 @@ impl JobEvaluation {
     pub fn of_view(job: &JobView) -> Self {
         let rules = ScoreRules::of(job.artifact.as_ref());
         let record = job.artifact.as_ref().and_then(|it| it.file(TrainedRows::FILE));
+        let fixed_limit = job.artifact.as_ref().and_then(|it| it.file(FIXED_LIMIT_FILE));
         Self {
             rules,
+            has_fixed_limit: fixed_limit.is_some(),
             trained_rows: record.map(|it| it.blob),
             ..Self::new(&job.inputs, job.max_new_tokens)
         }
@@ -91,6 +99,7 @@ impl JobEvaluation {
             inputs: own.cloned().collect(),
             max_new_tokens,
             limit_follows: false,
+            has_fixed_limit: false,
             trained_rows: None,
             options,
             scorers: None,
@@ -292,7 +301,8 @@ impl JobEvaluation {
 
     fn token_limit(&self, score: &str) -> Option<Value> {
         let tokens = self.max_new_tokens.filter(|_| !is_likelihood_score(score))?;
-        Some(if self.limit_follows { json!(format!("{tokens} or more")) } else { json!(tokens) })
+        let may_rise = self.limit_follows && !self.has_fixed_limit;
+        Some(if may_rise { json!(format!("{tokens} or more")) } else { json!(tokens) })
     }
 
     /// Returns [`Self::tools`] without their limit, and `null` for none, once the options are read.
@@ -425,6 +435,8 @@ mod tests {
         assert_eq!(raised.conditions("loss"), usual.conditions("loss"));
         assert_ne!(raised.conditions("exact_match"), usual.conditions("exact_match"));
         assert_eq!(raised.settings(["rougeL".to_owned()].iter()), ["max_new_tokens 64 or more"]);
+        let fixed = JobEvaluation { has_fixed_limit: true, ..raised };
+        assert_eq!(fixed.conditions("exact_match"), usual.conditions("exact_match"));
     }
 
     #[test]

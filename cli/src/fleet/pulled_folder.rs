@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
+use fleetune_shared::job_evaluation::FIXED_LIMIT_FILE;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::registry::VersionId;
 use fleetune_shared::result_files::{
@@ -26,7 +27,7 @@ pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 15] = [
+const COMPANIONS: [&str; 16] = [
     "adapter_config.json",
     Artifact::ANSWERS,
     Artifact::BASE_ANSWERS,
@@ -34,6 +35,7 @@ const COMPANIONS: [&str; 15] = [
     Artifact::EVAL_ANSWERS,
     "completions.jsonl",
     "config.json",
+    FIXED_LIMIT_FILE,
     "origin.json",
     RESULTS_FILE,
     ScoreMarks::FILE,

@@ -6,7 +6,7 @@ use fleetune_shared::JobId;
 use fleetune_shared::conditions::{
     Aspect, Conditions, Difference, differences, differing_settings,
 };
-use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::job_evaluation::{JobEvaluation, MAX_NEW_TOKENS};
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::view::JobView;
@@ -206,7 +206,11 @@ fn subject(difference: &Difference, values: &[&Conditions]) -> String {
 fn sets_of<S: Subject>(difference: &Difference, ids: &[S]) -> String {
     let known = difference.values.iter().zip(ids).filter_map(|(value, id)| {
         let value = value.as_ref()?;
-        let shown = match difference.aspect {
+        let shown = match &difference.aspect {
+            // Other texts can be private, and this one is like `64 or more`.
+            Aspect::Setting(name) if name == MAX_NEW_TOKENS && value.is_string() => {
+                value.as_str().map(str::to_owned)
+            }
             Aspect::Rules => value.as_bool().map(|it| ScoreRules::name(it).to_owned()),
             _ => JobEvaluation::shown(value),
         };

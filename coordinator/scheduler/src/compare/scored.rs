@@ -448,6 +448,16 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_that_follows_the_answers_is_named_in_a_warning() {
+        let raised = json!(test("a", 77, 0.5)).to_string().replace("77", "\"64 or more\"");
+        let raised: TestScores = serde_json::from_str(&raised).unwrap();
+        let all = [version(1, 0.1, &[test("a", 64, 0.2)]), version(2, 0.1, &[raised])];
+        let (_, found) = compared(&all, None);
+        let both = "(64 in model:m@1; 64 or more in model:m@2)";
+        assert!(found.warnings[0].contains(both), "{found:?}");
+    }
+
+    #[test]
     fn other_settings_get_a_warning_and_other_rows_a_column() {
         let first = || version(1, 0.1, &[test("a", 8, 0.2)]);
         let (_, found) = compared(&[first(), version(2, 0.1, &[test("a", 64, 0.5)])], None);

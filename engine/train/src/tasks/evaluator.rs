@@ -131,6 +131,23 @@ impl Candidate {
         Ok(notes)
     }
 
+    /// Returns whether the limit is to follow the answers, although no row can raise it. Trained rows count too, so
+    /// that all weights get the same reply for a file.
+    pub(super) fn has_unraised_limit(
+        &self,
+        order: &EvalOrder,
+        options: &EvalOptions,
+    ) -> Result<bool> {
+        let may_raise = |tasks: &TaskSet| tasks.may_raise_limit(options, order.max_new_tokens);
+        if !options.limit_follows_answers || may_raise(&self.tasks) {
+            return Ok(false);
+        }
+        if self.tasks.trained_rows.is_none() {
+            return Ok(true);
+        }
+        Ok(!may_raise(&TaskSet::read(&order.data, &self.format, options)?))
+    }
+
     fn check_columns(&self, options: &EvalOptions) -> Result<()> {
         check_columns(&self.tasks.survey, options)?;
         check_numbers(&self.tasks, options)?;

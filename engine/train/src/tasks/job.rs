@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_compute::ops::Backend;
+use fleetune_shared::job_evaluation::FIXED_LIMIT_FILE;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::result_files::RESULTS_FILE;
 use fleetune_shared::score_marks::ScoreMarks;
@@ -59,6 +60,7 @@ pub fn evaluate_with_cache(
     let begun = Instant::now();
     let adapters = std::slice::from_ref(&order.adapter);
     let candidate = Candidate::read_all(order, options, adapters)?.remove(0);
+    let has_unraised_limit = candidate.has_unraised_limit(order, options)?;
     let mut evaluator = Evaluator::load(order, options)?;
     let has_base = order.adapter.is_some() && !options.no_base;
     if let Some(folder) = cache.filter(|_| has_base) {
@@ -106,6 +108,11 @@ pub fn evaluate_with_cache(
             }
         }
         write_records(folder, &corrections, &marks, report.trained_rows.as_ref())?;
+        if has_unraised_limit {
+            let path = folder.join(FIXED_LIMIT_FILE);
+            let record = format!("{}\n", json!({"max_new_tokens": order.max_new_tokens}));
+            fs::write(&path, record).map_err(|error| EngineError::io(&path, error))?;
+        }
         let (rows, results) = (report.rows, BTreeMap::from_iter(report.values));
         write_metrics(&folder.join(RESULTS_FILE), &results)?;
         Ok(TrainSummary {

@@ -437,6 +437,12 @@ impl TaskSet {
         self.survey.answer_tokens_max > limit
     }
 
+    /// Returns whether a `limit` that follows the answers can change a score. The results of tools count as answers.
+    #[must_use]
+    pub fn may_raise_limit(&self, options: &EvalOptions, limit: usize) -> bool {
+        options.tools().is_some() || self.may_expect_more_than(limit)
+    }
+
     /// Returns the notes for the user about its rows.
     #[must_use]
     pub fn notes(&self) -> &[String] {

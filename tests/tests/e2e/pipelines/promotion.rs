@@ -163,3 +163,34 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
     let start = "no worse on test.jsonl: rougeL 0.0000 to 0.0000 (lower is better, 5 rows";
     assert!(evidence.starts_with(start), "{evidence}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn http_and_the_command_line_have_the_same_default_limit() {
+    let lab = lab_with(GATED);
+    for seed in [1, 2] {
+        lab.recipe("sft", &json!({"seed": seed}));
+        lab.run("submit sft.yaml --wait", 0, "");
+        lab.run(&format!("model register {seed} m"), 0, "");
+    }
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused");
+    // Only the second answer can have more than 64 tokens.
+    for (id, file, words) in [(3, "short.jsonl", 1), (5, "long.jsonl", 14)] {
+        let row = json!({"question": "What is it?", "answer": "Tin. ".repeat(words)});
+        let row = format!("{row}\n");
+        lab.write(file, &row);
+        let route = format!("/registry/m/evaluations?versions=1&file={file}");
+        let (status, reply) = read(api.upload(&route, &row));
+        assert_eq!((status, &reply["ids"]), (200, &json!([id])), "{reply}");
+        let phase = || api.get(&format!("/jobs/{id}")).1["job"]["phase"].clone();
+        wait_until("an evaluation to succeed", || phase() == "succeeded");
+        lab.run(&format!("eval model:m@2 --fleet --data {file} --wait"), 0, "");
+
+        let compared = lab.json(&format!("compare model:m --metric exact_match@{file}"));
+        let warnings = compared["warnings"].to_string();
+        assert!(
+            !warnings.contains("differ in") && !warnings.contains("not measured"),
+            "{warnings}"
+        );
+    }
+}

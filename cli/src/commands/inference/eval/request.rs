@@ -162,10 +162,10 @@ impl EvalRequest {
                 *file = InputFile::new(file.role, path, None)?;
             }
         }
-        // A job has the option only where it can change a score. The results of tools count as answers.
+        // A job has the option only where it can change a score.
         let mut options = self.options.clone();
         options.limit_follows_answers &=
-            options.tools().is_some() || tasks.may_expect_more_than(self.max_new_tokens());
+            tasks.may_raise_limit(&self.options, self.max_new_tokens());
         files.extend(data_files(rows, file_options_of(tasks), &options, scratch)?);
         measured.no_base = is_adapter && self.keys.no_base;
         let here = || CodeSource::Folder(self.options.reward_folder.clone());
