@@ -35,7 +35,14 @@ fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&
     }
     let job = stage.job.and_then(|id| state.job(id));
     let is_stopping = job.is_some_and(Job::is_stopping);
-    Status::of_stage(view.phase, stage.phase, job.and_then(Job::ending), is_stopping)
+    let mut status =
+        Status::of_stage(view.phase, stage.phase, job.and_then(Job::ending), is_stopping);
+    // Its work is gone, and no later stage shows that it had succeeded. It need not have failed.
+    let is_removed = job.is_none() && (stage.job.is_some() || stage.sweep.is_some());
+    if is_removed && stage.phase == StagePhase::Failed {
+        status.word = "removed".into();
+    }
+    status
 }
 
 /// Returns the ending that a sweep gives its stage. The sweep may have run again since that stage

@@ -64,6 +64,9 @@ fn a_version_that_is_no_better_is_registered_without_the_alias() {
     lab.run(&promote("--better-on"), 3, "2 of 2 tests are stored");
     lab.run(&promote("--no-worse-on"), 3, "both versions score 0");
     lab.run("job remove 1-4 --yes", 0, "");
+    let shown = lab.json("pipeline show p");
+    let phases = ["sft", "keep-1-v1", "keep"].map(|name| &super::stage(&shown, name)["phase"]);
+    assert_eq!(json!(phases), json!(["succeeded", "reused", "failed"]), "{shown:#}");
     lab.run(&promote("--better-on"), 3, "0 of 2 tests");
 }
 
