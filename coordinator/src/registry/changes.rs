@@ -75,9 +75,7 @@ pub(crate) async fn transfer(
 ) -> Result<(), Error> {
     caller.set_subject(format!("{name} to {owner}"));
     coordinator.node.read_barrier().await?;
-    let admits_own_account = coordinator.security.admits_own_account;
-    let user =
-        coordinator.state(|state| Caller::of_owner(state, owner.as_str(), admits_own_account));
+    let user = coordinator.state(|state| Caller::of_user(state, owner.as_str()));
     if user.is_none_or(|user| user.require(Role::Submitter, "register models").is_err()) {
         return Err(Error::Invalid(format!(
             "`{owner}` has no token of a submitter or an admin, and so cannot own a model"

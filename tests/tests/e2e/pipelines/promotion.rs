@@ -130,6 +130,7 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
         lab.run(&format!("model register {seed} m"), 0, "");
     }
     lab.run("model alias m@1 prod", 0, "");
+    lab.run("model transfer m bobb", 1, "`bobb` has no token");
     lab.run("job remove 1-2 --yes", 0, "");
 
     let api = Api::new(format!("{}/api", lab.0.url()), "unused");
