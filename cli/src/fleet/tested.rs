@@ -32,12 +32,13 @@ pub(crate) async fn answered_tests(
     Ok(jobs)
 }
 
-/// Returns the newest of [`answered_tests`] that has the rows of one of the `partners`, if there are any.
+/// Returns the newest of [`answered_tests`] that has the rows of one of the `partners`, if there are any,
+/// with the name of its rows.
 pub(crate) async fn test_of_version(
     client: &Client,
     id: &VersionId,
     partners: &[JobView],
-) -> Result<JobId, Failure> {
+) -> Result<(JobId, String), Failure> {
     let mut wanted = Vec::new();
     for job in partners {
         wanted.push(with_settings(client, job).await);
@@ -45,7 +46,7 @@ pub(crate) async fn test_of_version(
     for job in answered_tests(client, id).await? {
         let own = with_settings(client, &job).await;
         if wanted.is_empty() || wanted.iter().any(|other| own.has_rows_of(other)) {
-            return Ok(job.id);
+            return Ok((job.id, own.rows_name()));
         }
     }
     let rows = if wanted.is_empty() { "" } else { " on the rows of the other model" };

@@ -56,10 +56,14 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
 
     lab.write("other.jsonl", r#"{"instruction": "What colour is coal?", "output": "Black."}"#);
     lab.run("eval model:m@2 --fleet --data other.jsonl --max-new-tokens 2 --wait", 0, "");
-    lab.run("answers model:m@2", 0, "model:m@2 (evaluation 7)");
-    lab.run("answers model:m@2 --against model:m@1", 0, "model:m@2 (evaluation 5)");
+    lab.run("answers model:m@2", 0, "model:m@2 (evaluation 7 on other.jsonl)");
+    lab.run("answers model:m@2 --against model:m@1", 0, "model:m@2 (evaluation 5 on rows.jsonl)");
     for job in ["4", "job:4"] {
-        lab.run(&format!("answers model:m@2 --against {job}"), 0, "model:m@2 (evaluation 5)");
+        lab.run(
+            &format!("answers model:m@2 --against {job}"),
+            0,
+            "model:m@2 (evaluation 5 on rows.jsonl)",
+        );
     }
     lab.run("answers 7 --against model:m@1", 1, "on the rows of the other model");
 

@@ -34,7 +34,8 @@ const CLASSES: usize = 20;
 /// Without colours, words that an answer lacks are marked as `[-…-]`, and its own as `{+…+}`.
 ///
 /// A registered version stands for its newest evaluation that you can read. With --against, it is
-/// the newest one on rows that both models were evaluated on.
+/// the newest one on rows that both models were evaluated on. For other rows, name the job of
+/// their evaluation, as in `answers 14 --against model:qtype@1`. `model show` lists these jobs.
 #[derive(Debug, Args)]
 pub(crate) struct ListAnswers {
     /// A training or an evaluation job, such as 7, last or 7@best; model:NAME@VERSION; the folder of a
@@ -99,9 +100,9 @@ async fn source_of_version(
     (version, partners): (&Version, &[JobView]),
     scratch: &Path,
 ) -> Result<Source, Failure> {
-    let job = Box::pin(test_of_version(&context.client()?, &version.id, partners)).await?;
+    let (job, rows) = Box::pin(test_of_version(&context.client()?, &version.id, partners)).await?;
     let source = Box::pin(Source::find(context, &job.to_string(), scratch)).await?;
-    Ok(Source { name: format!("{} (evaluation {job})", version.id), ..source })
+    Ok(Source { name: format!("{} (evaluation {job} on {rows})", version.id), ..source })
 }
 
 impl ListAnswers {
