@@ -41,3 +41,8 @@ pub(super) fn tools(inputs: &[Input], recipe: &Recipe, key: &str) -> Option<Stri
 pub(super) fn tagged(name: &str, digest: &str) -> String {
     format!("{name}#{digest:.6}")
 }
+
+/// Returns whether `text` is a [`tagged`] form of `name`.
+pub(super) fn is_tagged(text: &str, name: &str) -> bool {
+    text.rsplit_once('#').is_some_and(|(start, _)| start == name)
+}

@@ -9,9 +9,11 @@ use fleetune_shared::{JobId, RungResult, SweepView};
 use serde_json::Value;
 use thiserror::Error;
 
+use super::files::is_tagged;
 use super::metrics::{TRAIN_LOSS, cost};
 use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
 use super::run::WholeRun;
+use super::verdict::count;
 
 /// Columns by which a comparison of jobs can be sorted, besides its metrics and keys.
 const JOB_COLUMNS: &[&str] = &["job", "name", "steps", "gpu_hours"];
@@ -20,7 +22,7 @@ const VERSION_COLUMNS: &[&str] = &["job", "name"];
 
 /// Error for a name that no column of a comparison has.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("{subject} have no {what} `{name:.100}`, expected one of: {}", known.join(", "))]
+#[error("{subject} have no {what} `{name:.100}`, expected one of: {}{}", known.join(", "), suffix_hint(name, known))]
 pub struct UnknownColumn {
     subject: &'static str,
     what: &'static str,
@@ -28,11 +30,22 @@ pub struct UnknownColumn {
     known: Vec<String>,
 }
 
+/// Explains the suffixes of the `known` names, if `name` is one of them without its suffix.
+fn suffix_hint(name: &str, known: &[String]) -> &'static str {
+    if known.iter().any(|it| is_tagged(it, name)) {
+        "; the suffix after `#` marks tests of one file name with different rows or options, so name \
+         one with its suffix, or evaluate all models on the present file"
+    } else {
+        ""
+    }
+}
+
 /// Returns the metric of this name, or else the one by which most runs select their best weights.
 pub(super) fn ranking(
     runs: &[WholeRun],
     metrics: &[Metric],
     name: Option<&str>,
+    is_common: impl Fn(&str) -> bool,
 ) -> Result<Metric, UnknownColumn> {
     let usual = usual(runs);
     let Some(name) = name else { return Ok(usual) };
@@ -41,12 +54,16 @@ pub(super) fn ranking(
     if known.iter().all(|metric| metric.name != usual.name) {
         known.push(usual);
     }
-    named(&known, name).cloned()
+    named(&known, name, is_common).cloned()
 }
 
 /// Returns the metric that [`find`] finds, or else an error that lists all.
-pub(super) fn named<'a>(metrics: &'a [Metric], name: &str) -> Result<&'a Metric, UnknownColumn> {
-    find(metrics, name).ok_or_else(|| {
+pub(super) fn named<'a>(
+    metrics: &'a [Metric],
+    name: &str,
+    is_common: impl Fn(&str) -> bool,
+) -> Result<&'a Metric, UnknownColumn> {
+    find(metrics, name, is_common).ok_or_else(|| {
         let known = metrics.iter().map(|metric| metric.name.clone()).collect();
         UnknownColumn { subject: "these jobs", what: "metric", name: name.to_owned(), known }
     })
@@ -69,15 +86,25 @@ fn usual(runs: &[WholeRun]) -> Metric {
     Metric { name, goal, source }
 }
 
-/// Finds a metric by its name, also without `eval_`, and a score of one file without that file.
-fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
+/// Finds a metric by its name, also without `eval_`, and a score of one file without that file. Of several
+/// tests of one file name, the only one that all rows have needs no suffix. `is_common` says whether they all have a metric.
+fn find<'a>(
+    metrics: &'a [Metric],
+    name: &str,
+    is_common: impl Fn(&str) -> bool,
+) -> Option<&'a Metric> {
     let exact = |name: &str| metrics.iter().find(|metric| metric.name == name);
     let score = || {
         let start = format!("{name}@");
         let mut scores = metrics.iter().filter(|metric| metric.name.starts_with(&start));
         scores.next().filter(|_| scores.next().is_none())
     };
-    exact(name).or_else(|| exact(&eval_metric_name(name))).or_else(score)
+    let common_test = || {
+        let mut tests =
+            metrics.iter().filter(|it| is_tagged(&it.name, name) && is_common(&it.name));
+        tests.next().filter(|_| tests.next().is_none())
+    };
+    exact(name).or_else(|| exact(&eval_metric_name(name))).or_else(score).or_else(common_test)
 }
 
 /// Sorts jobs and groups best first, then the jobs by `column`: best first for a metric, else
@@ -119,7 +146,7 @@ pub(super) fn sort(
             let names = metrics.iter().map(|metric| &metric.name).chain(keys.iter()).cloned();
             let known = fixed.iter().copied().map(String::from).chain(names).collect();
             let unknown = UnknownColumn { subject, what: "column", name: name.to_owned(), known };
-            let metric = find(metrics, name).ok_or(unknown)?;
+            let metric = find(metrics, name, |it| count(jobs, it) == jobs.len()).ok_or(unknown)?;
             jobs.sort_by(|a, b| best_first(a, b, metric, false));
         }
     }

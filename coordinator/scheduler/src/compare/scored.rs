@@ -57,7 +57,7 @@ pub fn compare_scored(
     let orderless = metrics.iter().filter(|_| jobs.len() > 1).filter(gives_no_order);
     unranked.extend(orderless.map(|it| it.name.clone()));
     let ranking = match order.metric.as_deref() {
-        Some(name) => order::named(&metrics, name)?.clone(),
+        Some(name) => order::named(&metrics, name, |it| count(&jobs, it) == jobs.len())?.clone(),
         None => largest_common_test(tests(all, &names, &metrics), &jobs, &unranked)
             .map_or_else(|| usual_ranking(all, &jobs, &metrics), Metric::clone),
     };
@@ -455,6 +455,21 @@ mod tests {
         let (_, found) = compared(&all, None);
         let both = "(64 in model:m@1; 64 or more in model:m@2)";
         assert!(found.warnings[0].contains(both), "{found:?}");
+    }
+
+    #[test]
+    fn the_only_common_test_of_a_file_that_has_changed_needs_no_suffix() {
+        let first = version(1, 0.1, &[test("old", 8, 0.9), test("new", 8, 0.2)]);
+        let with = |tests: &[TestScores]| [first.clone(), version(2, 0.1, tests)];
+        let name = "exact_match@test.csv";
+        let (order, found) = compared(&with(&[test("new", 8, 0.5)]), Some(name));
+        assert_eq!((&*order, found.is_ranked()), ("model:m@2 model:m@1", true));
+
+        let order = Order { metric: Some(name.into()), sort: None };
+        for all in [with(&first.tests), with(&[test("newest", 8, 0.5)])] {
+            let error = compare_scored(&all, &[], &order).unwrap_err().to_string();
+            assert!(error.contains("the suffix after `#` marks"), "{error}");
+        }
     }
 
     #[test]

@@ -27,7 +27,8 @@ pub struct Order {
 pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, UnknownColumn> {
     let (keys, settings) = keys::differences(runs);
     let (mut metrics, measured) = metrics::measure(runs);
-    let asked = order::ranking(runs, &metrics, order.metric.as_deref())?;
+    let is_common = |name: &str| measured.iter().all(|it| it.contains_key(name));
+    let asked = order::ranking(runs, &metrics, order.metric.as_deref(), is_common)?;
     let rows = runs.iter().zip(&settings).zip(measured);
     let jobs: Vec<Row> =
         rows.map(|((run, settings), metrics)| row(run, &keys, settings, metrics)).collect();
