@@ -146,7 +146,11 @@ impl Promotion {
     /// Returns the outcome of a decision about the version `to`, while the alias stands for `current`.
     #[must_use]
     pub fn of(decision: GateDecision, to: u64, current: Option<u64>) -> Self {
-        let GateDecision { alias, from, tests } = decision;
+        let GateDecision { alias, from, mut tests } = decision;
+        // A pipeline learns only after its tests that its result is the incumbent.
+        if from == Some(to) {
+            tests.clear();
+        }
         let outcome = if current == Some(to) {
             PromotionOutcome::Unchanged
         } else if current != from {

@@ -5,7 +5,7 @@
 //! findings into an outcome.
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::contrast::{Contrast, SIGNIFICANCE};
+use fleetune_analysis::contrast::{Contrast, PairedRows, SIGNIFICANCE};
 use fleetune_analysis::score::Score;
 use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
@@ -197,7 +197,8 @@ fn change_in(
     [new, old]: [&Answers; 2],
 ) -> Result<ScoreChange, String> {
     let found = Contrast::on_common_rows(new, old, score).ok_or(NO_SCORED_ANSWERS)?;
-    let rows = found.paired.ok_or("no row is scored for both versions")?.rows;
+    let PairedRows { rows, higher, lower } =
+        found.paired.ok_or("no row is scored for both versions")?;
     let all = found.first.rows.max(found.second.rows);
     if 2 * rows < all {
         return Err(format!(
@@ -210,8 +211,10 @@ fn change_in(
     if ![before, after, gain].into_iter().all(f64::is_finite) {
         return Err(format!("`{score}` is not a finite number"));
     }
-    // A paired test is symmetric, and a gate asks about one direction.
-    let (rows, p_value) = (rows as u64, Some(two_sided / 2.0));
+    // A paired test is symmetric, and a gate asks about one direction. Without a difference, every
+    // outcome of the test is as extreme as the observed one.
+    let one_sided = if higher + lower == 0 && gain == 0.0 { 1.0 } else { two_sided / 2.0 };
+    let (rows, p_value) = (rows as u64, Some(one_sided));
     Ok(ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value })
 }
 
@@ -268,6 +271,13 @@ mod tests {
             let passed = [Better, NoWorse, NotKnownWorse].map(|demand| meets(demand, &found));
             assert_eq!(passed, expected, "{found:?}");
         }
+    }
+
+    #[test]
+    fn a_test_without_differing_rows_has_a_p_value_of_one() {
+        assert_eq!(change(&[TIED; 9]).p_value, Some(1.0));
+        let of_one_win = change(&[WON, TIED]).p_value.unwrap();
+        assert!((of_one_win - 0.5).abs() < 1e-9, "{of_one_win}");
     }
 
     #[test]

@@ -80,6 +80,9 @@ fn a_gate_follows_the_direction_of_the_recipe_and_its_evidence_outlasts_the_jobs
     }
     lab.run(&promote("--no-worse-on"), 0, "no worse on test.jsonl: rougeL");
     lab.run(&promote("--better-on"), 0, "is version 2 already");
+    lab.run("pipeline p.yaml --wait", 0, "equal to model:m@2");
+    let again = &lab.json("pipeline show p")["promotions"][0];
+    assert_eq!(json!([again["outcome"], again["tests"]]), json!(["unchanged", []]));
 
     lab.run("job remove 1-4 --yes", 0, "");
     let moved = &lab.json("model show m")["history"][0];
