@@ -41,6 +41,21 @@ fn unlabelled_rows_are_left_out_and_new_labels_get_a_warning() {
 }
 
 #[test]
+fn the_warning_about_new_labels_names_its_model() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("rows.jsonl");
+    std::fs::write(&path, json!({"text": "x", "label": "new"}).to_string()).unwrap();
+    let saved = json!({
+        "prompt_template": "{{ text }}", "completion_template": "{{ label }}", "classes": ["a", "b"],
+    });
+    let trained: Prompting = serde_json::from_value(saved).unwrap();
+    let tasks = TaskSet::preview(&path, &trained, &EvalOptions::default()).unwrap();
+    let notices = tasks.notices_for("model:m@1");
+    let start = "warning: model:m@1: rows that expect a label";
+    assert!(notices.iter().any(|it| it.to_string().starts_with(start)), "{notices:?}");
+}
+
+#[test]
 fn a_file_is_read_by_its_own_names_of_classes() {
     let saved = json!({
         "prompt_template": "{{ text }}", "id2label": {"0": "yes", "1": "no"},

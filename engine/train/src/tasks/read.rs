@@ -443,6 +443,17 @@ impl TaskSet {
         options.tools().is_some() || self.may_expect_more_than(limit)
     }
 
+    /// Returns [`Self::notes`], with the name of the `model` before the warning about the classes of its training.
+    #[must_use]
+    pub fn notices_for(&self, model: &str) -> Vec<Notice> {
+        let untaught = self.survey.untaught_warning();
+        let notice = |line: &String| match &untaught {
+            Some(it) if it.to_string() == *line => it.reworded(|text| format!("{model}: {text}")),
+            _ => Notice::from_line(line),
+        };
+        self.notes.iter().map(notice).collect()
+    }
+
     /// Returns the notes for the user about its rows.
     #[must_use]
     pub fn notes(&self) -> &[String] {

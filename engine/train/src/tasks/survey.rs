@@ -138,21 +138,24 @@ impl Survey {
         }
     }
 
-    fn untaught_warning(&self) -> Notice {
+    pub(super) fn untaught_warning(&self) -> Option<Notice> {
+        if self.untaught_rows == 0 {
+            return None;
+        }
         let list = |labels: &BTreeSet<Label>| {
             let shown = labels.iter().take(LABELS_SHOWN);
             let shown = shown.map(|it| format!("`{}`", abridged(it.as_str(), LABEL_CHARS_SHOWN)));
             let more = if labels.len() > LABELS_SHOWN { ", …" } else { "" };
             format!("{}{more}", Vec::from_iter(shown).join(", "))
         };
-        Notice::warning(format!(
+        Some(Notice::warning(format!(
             "rows that expect a label that training never had: {} of {} ({}); the trained \
              classes are {}",
             self.untaught_rows,
             self.rows,
             list(&self.untaught),
             list(&self.classes)
-        ))
+        )))
     }
 
     /// Leaves a training row only its loss and its scores if it expects no answer, or if other rows do.
@@ -207,9 +210,7 @@ impl Survey {
             ));
         }
         notes.extend(self.unlabelled_fault().map(|it| Notice::warning(it).to_string()));
-        if self.untaught_rows > 0 {
-            notes.push(self.untaught_warning().to_string());
-        }
+        notes.extend(self.untaught_warning().map(|it| it.to_string()));
         if self.has_graded_questions && self.training_answers > 0 {
             notes.push(format!(
                 "rows in a training format that count only for the loss: {}; `exact_match` \

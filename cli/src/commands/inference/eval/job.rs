@@ -9,7 +9,7 @@ use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::trained_rows::TrainedRows;
 use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
-use fleetune_shared::{Artifact, Input, InputRole, JobSpec, Notice, Recipe, Submission};
+use fleetune_shared::{Artifact, Input, InputRole, JobSpec, Recipe, Submission};
 use fleetune_train::tasks::TaskSet;
 use fleetune_train::tasks::first_rows::limit_notice;
 use fleetune_train::tasks::images::tasks_have_images;
@@ -192,8 +192,8 @@ impl EvalRequest {
             leave_out_learned(&folder, (&rows, &trained), &mut self.options)?;
         }
         let tasks = TaskSet::preview(&rows, &trained, &self.options)?;
-        for note in tasks.notes() {
-            output.notice(&Notice::from_line(note));
+        for notice in tasks.notices_for(&subject.reference()) {
+            output.notice(&notice);
         }
         if let Some(notice) = limit_notice(&tasks)? {
             output.notice(&notice);
