@@ -35,7 +35,8 @@ const CLASSES: usize = 20;
 ///
 /// A registered version stands for its newest evaluation that you can read. With --against, it is
 /// the newest one on rows that both models were evaluated on. For other rows, name the job of
-/// their evaluation, as in `answers 14 --against model:qtype@1`. `model show` lists these jobs.
+/// their evaluation, as in `answers 14 --against model:qtype@1`. `model show --output json` has
+/// these jobs.
 #[derive(Debug, Args)]
 pub(crate) struct ListAnswers {
     /// A training or an evaluation job, such as 7, last or 7@best; model:NAME@VERSION; the folder of a
