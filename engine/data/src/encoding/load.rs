@@ -389,6 +389,7 @@ fn scope_of(source: RowSource<'_>, set: usize) -> Scope {
         infers_text: source.settings.format == DataFormat::Auto
             && !source.settings.names_text_field
             && !source.settings.names.columns.contains_key("text"),
+        has_text_unit: source.options.sample_by.is_some(),
         takes_several_splits: takes_several_splits(source.settings, set),
     }
 }

@@ -189,6 +189,22 @@ fn classes_beside_a_text_are_not_dropped_unasked() {
 }
 
 #[test]
+fn lines_that_begin_with_their_labels_are_no_plain_text_unasked() {
+    let bench = Bench::new();
+    let rows = |tags: usize| {
+        let row = |i: usize| json!({"text": format!("LOC:{} Where is it?", i % tags)}).to_string();
+        Vec::from_iter((0..20).map(row)).join("\n")
+    };
+    assert_refusal(bench.load(rows(2), ""), "begin with a tag such as `LOC:0`");
+    assert_eq!(bench.load(rows(20), "").unwrap().len(), 20);
+    let text = rows(2);
+    for keys in ["dataset_format: text", "dataset_text_field: text"] {
+        assert_eq!(bench.load(&text, keys).unwrap().len(), 20, "{keys}");
+    }
+    assert_eq!(bench.load_by(RowRules::Fourth, &text, "").len(), 20);
+}
+
+#[test]
 fn ids_and_splits_are_not_listed_as_unread() {
     let row = json!({"pair_ID": 1, "text": "At sea.", "SemEval_set": "TRAIN"});
     assert_eq!(Bench::new().load(row.to_string(), "").unwrap().notes, [""; 0]);

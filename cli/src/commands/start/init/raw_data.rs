@@ -1,9 +1,9 @@
 //! Evidence that data must be converted into a table first, and the hint that describes that table.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_data::DataFolder;
+use fleetune_data::format::checks::tags::LeadingTags;
 use fleetune_images::formats::is_image_file;
 use fleetune_shared::Notice;
 use serde_json::Value;
@@ -17,8 +17,6 @@ const TABLE: &str = "for any other layout, write a CSV file with a header or a J
     `instruction`, `chosen` and `rejected`; a column `image` takes a path relative to that file";
 /// Characters that separate fields, and that prose does not have in every line.
 const SEPARATORS: [char; 5] = ['\t', '|', ';', '@', '$'];
-/// Fewest rows of an average label.
-const LABEL_ROWS_MIN: usize = 10;
 /// Fewest images that are data, and not the figures of a README.
 const IMAGES_MIN: usize = 10;
 
@@ -62,7 +60,9 @@ pub(super) fn text_doubt(text: &Column) -> Option<String> {
     } else if let Some(separator) = SEPARATORS.into_iter().find(separates) {
         format!("the rows have parts separated by {separator:?}")
     } else {
-        format!("the rows begin with a tag such as `{}`", leading_label(text)?)
+        let mut tags = LeadingTags::default();
+        text.filled().for_each(|cell| tags.add(cell.as_str().unwrap_or_default()));
+        tags.evidence()?
     };
     Some(format!(
         "{evidence}, so they may be no plain text; to learn labels or answers, write them into one \
@@ -72,16 +72,6 @@ pub(super) fn text_doubt(text: &Column) -> Option<String> {
 
 fn line(cell: &Value) -> Option<&str> {
     cell.as_str().filter(|it| !it.contains('\n'))
-}
-
-/// Returns a label if the lines begin with one of a few tags, such as `1` or `__label__spam`.
-fn leading_label(text: &Column) -> Option<&str> {
-    fn tag(cell: &Value) -> Option<&str> {
-        line(cell)?.split_whitespace().next().filter(|it| !it.chars().all(char::is_alphabetic))
-    }
-    let tags = BTreeSet::from_iter(text.filled().filter_map(tag));
-    let are_few = (2..=text.filled().count() / LABEL_ROWS_MIN).contains(&tags.len());
-    tags.first().copied().filter(|_| are_few && text.mostly(|cell| tag(cell).is_some()))
 }
 
 /// Warns of an answer that never varies, such as the name of the only folder of some images.

@@ -10,6 +10,7 @@ mod leak;
 pub mod pairs;
 pub mod passages;
 pub mod splits;
+pub mod tags;
 
 use std::mem::discriminant;
 
@@ -84,6 +85,8 @@ pub(crate) struct Scope {
     pub(crate) chooses_columns: bool,
     /// Whether the recipe leaves it to the rows to show that they are plain text.
     pub(crate) infers_text: bool,
+    /// Whether `sample_by` says which part of a text is a row.
+    pub(crate) has_text_unit: bool,
     /// Whether rows of several splits are asked for.
     pub(crate) takes_several_splits: bool,
 }
@@ -250,6 +253,7 @@ pub(crate) struct RowChecks {
     leaks: LeakCheck,
     splits: splits::SplitColumns,
     classes: classes::ClassColumn,
+    tags: tags::LeadingTags,
 }
 
 impl RowChecks {
@@ -291,8 +295,12 @@ impl RowChecks {
     pub(crate) fn end_row(&mut self, line: &Line, mut findings: Vec<Finding>, place: &str) -> bool {
         let Some(sample) = line.samples.first() else { return true };
         self.rows += 1;
-        if !matches!(sample, Sample::Plain(_)) {
-            self.classes.rule_out();
+        let Scope { mends_rows, infers_text, has_text_unit, chooses_columns, .. } = self.scope;
+        let checks_tags = mends_rows && infers_text && !has_text_unit && !chooses_columns;
+        match sample {
+            Sample::Plain(text) if checks_tags => self.tags.add(text),
+            Sample::Plain(_) => {}
+            _ => self.classes.rule_out(),
         }
         // Both samples of a pair can have the same.
         findings.dedup();
@@ -340,7 +348,8 @@ impl RowChecks {
             Treatment::Exclusion => it.rows == all,
         });
         let of_splits = self.held_out_fault().filter(|_| self.scope.mends_rows);
-        of_splits.or_else(|| refused.map(|it| it.text(all, ""))).or_else(|| self.classes.fault())
+        let of_text = || self.classes.fault().or_else(|| self.tags.fault());
+        of_splits.or_else(|| refused.map(|it| it.text(all, ""))).or_else(of_text)
     }
 
     /// Describes the held-out rows among the training rows, unless they are asked for.
