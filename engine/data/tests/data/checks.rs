@@ -174,6 +174,7 @@ fn classes_beside_a_text_are_not_dropped_unasked() {
         ("spam", ["0", "1"], "`spam` holds classes"),
         ("spam", ["yes", "No"], "`spam` holds classes"),
         ("label", ["ham", "spam"], "`label` holds classes"),
+        ("sentiment", ["2.726", "-1"], "`sentiment` holds scores"),
         ("language", ["en", "no"], ""),
         ("source", ["web", "books"], ""),
     ] {

@@ -57,9 +57,11 @@ impl ClassColumn {
                 "`dataset_columns: {{label: \"{name}\"}}` and `completion_template: \"{{{{ label }}}}\"`"
             ),
         };
+        let is_fraction = |text: &str| text.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0);
+        let kind = if self.values.iter().any(|it| is_fraction(it)) { "scores" } else { "classes" };
         (recur || (has(true) && has(false))).then(|| {
             format!(
-                "the column `{name}` holds classes, which plain text leaves out; to learn it as the \
+                "the column `{name}` holds {kind}, which plain text leaves out; to learn it as the \
                  label of each text, set {label}; to learn only the texts, set `dataset_format: text`"
             )
         })
