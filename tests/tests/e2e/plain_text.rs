@@ -93,6 +93,10 @@ fn a_recipe_by_hand_learns_a_book_and_poems_whole() {
     }
     lab.write("other.txt", &poem(99));
     lab.run("eval book.txt.out --data other.txt", 0, "each file is a row, as in training");
+    lab.run("eval book.txt.out --data book.txt", 0, "1 of 1 evaluated rows also occur");
+    lab.run("train r.yaml --set test_split_size=1 --out held", 0, "eval_loss");
+    lab.run("eval held --data book.txt", 1, "with `--keep-trained-rows`");
+    assert_eq!(lab.json("eval held --data book.txt --keep-trained-rows")[0]["rows"], 1);
     lab.run("train r.yaml --set packing=false --out lines", 1, "set `sample_by` to `line`");
     lab.run("train r.yaml --set dataset_split=train[:9] --out lines", 1, "set `sample_by` to");
     let validated = "train r.yaml --set dataset_name=other.txt --set eval_dataset=book.txt";

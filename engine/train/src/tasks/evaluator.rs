@@ -177,12 +177,16 @@ impl Candidate {
 
     /// Takes the rows that any candidate was trained on from all of them, so that their scores can be compared.
     /// If no row is new, the user has asked for the scores of training rows, and gets them with a warning.
+    /// That does not hold for a text whose blocks were split, as the user may expect the held-out ones.
     fn leave_out_trained(all: &mut [Self], order: &EvalOrder, options: &EvalOptions) -> Result<()> {
         let (mut positions, mut found) = (options.rows_of_training.clone(), Vec::new());
+        let mut has_held_out_blocks = false;
         for Self { adapter, tasks, .. } in &*all {
             let weights = adapter.as_deref().into_iter().chain([order.model.as_path()]);
             let (trained, warning) = TrainedPrompts::read_for(weights, options.defaults())?;
             positions.extend(tasks.positions_of(|id| trained.has(id)));
+            has_held_out_blocks |= options.block_tokens.is_some()
+                && tasks.row_ids.all().any(|id| trained.has(id) && trained.has(id.held_out()));
             let withheld = trained.are_withheld().then(|| Notice::note(WITHHELD));
             found.push((trained.overlap(&tasks.row_ids), warning.or(withheld)));
         }
@@ -193,6 +197,13 @@ impl Candidate {
             return Err(EngineError::input(
                 "each row is a training row of one of these models, so no row tests them all; \
                  evaluate them one by one, or on other rows",
+            ));
+        }
+        if may_leave_out && !are_left_out && has_held_out_blocks {
+            return Err(EngineError::input(
+                "the model was trained on this text, and only its run's `eval_loss` measures the \
+                 blocks that were held out; evaluate another text, or score the trained blocks too \
+                 with `--keep-trained-rows` (in a stage, `keep_trained_rows: true`)",
             ));
         }
         for (Self { format, tasks, .. }, (overlap, notice)) in all.iter_mut().zip(found) {
