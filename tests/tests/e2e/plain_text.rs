@@ -112,6 +112,26 @@ fn a_recipe_by_hand_learns_a_book_and_poems_whole() {
 
 #[test]
 #[ignore = "slow"]
+fn a_preview_refuses_and_drops_the_rows_that_training_does() {
+    let lab = Lab(Sandbox::new(PROGRAM));
+    let marked = |n: usize| json!({"text": format!("Day {n}."), "spam": n % 2});
+    lab.write("marked.jsonl", &json_lines((0..4).map(marked)));
+    lab.recipe("r", &json!({"dataset_name": "marked.jsonl"}));
+    lab.run("train r.yaml --preview 1", 1, "`spam` holds classes");
+
+    let row = |n: usize| {
+        let prompt = if n == 0 { document(0) } else { format!("Bay {n}?") };
+        json!({"prompt": prompt, "completion": " calm"})
+    };
+    lab.write("bays.jsonl", &json_lines((0..9).map(row)));
+    lab.recipe("r", &json!({"dataset_name": "bays.jsonl", "over_length": "drop"}));
+    let shown = lab.run("train r.yaml --preview 2", 0, "Bay 1?");
+    assert!(shown.contains("Bay 2?") && !shown.contains("Bay 3?"), "{shown}");
+    lab.run(&init_line("bays.jsonl --set max_length=64 --set over_length=drop"), 0, "Bay 1?");
+}
+
+#[test]
+#[ignore = "slow"]
 fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
     let mut lab = Lab(Sandbox::new(PROGRAM));
     lab.0.start_agent("desk", "1GiB");

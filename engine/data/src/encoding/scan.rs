@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::Result;
+use crate::{BasicError, Result};
 
 /// Number of unusable rows after which the next one ends the reading.
 pub const PROBLEMS_MAX: usize = 20;
@@ -54,6 +54,18 @@ pub(crate) struct Scan {
     pub(crate) is_partial: bool,
     /// Whether it ended before any row was kept.
     pub(crate) is_inconclusive: bool,
+}
+
+impl Scan {
+    /// Returns what was `loaded`, or the list of the unusable rows if there are any.
+    pub(crate) fn refuse_problems<T>(&self, loaded: Result<T>) -> Result<T> {
+        match loaded {
+            Ok(_) | Err(BasicError::Input(_)) if !self.problems.is_empty() => {
+                Err(BasicError::Input(list_problems(&self.problems)))
+            }
+            loaded => loaded,
+        }
+    }
 }
 
 /// Returns one line for each kind of problem in a file: its first row, and the numbers of the others.

@@ -14,14 +14,14 @@ use super::preview::DataCheck;
 use super::prompts::PromptSets;
 use super::split::Split;
 use super::style;
+use crate::Result;
 use crate::chat::model_format::ModelFormat;
 use crate::chat::tokenizer::Tokenizer;
-use crate::encoding::scan::{Extent, Scan, list_problems};
+use crate::encoding::scan::{Extent, Scan};
 use crate::encoding::source::RowSource;
 use crate::reading::Reading;
 use crate::rows::options::FileOptions;
 use crate::stored::{ResultOrder, RowRules};
-use crate::{BasicError, Result};
 
 /// All that decides the rows of a run.
 #[derive(Clone, Copy, Debug)]
@@ -100,15 +100,10 @@ impl<'a> RecipeData<'a> {
                 found.sets.push(all.clone());
                 Ok((all, (!scan.is_partial && scan.problems.is_empty()).then_some(sizes)))
             });
-        match loaded {
-            Ok(_) | Err(BasicError::Input(_)) if !found.scan.problems.is_empty() => {
-                Err(BasicError::Input(list_problems(&found.scan.problems)))
-            }
-            loaded => loaded.map(with_warning).inspect(|sets| {
-                let all = std::iter::once(&sets.train).chain(&sets.held_out);
-                found.notes.extend(all.flat_map(|rows| rows.notes.clone()));
-            }),
-        }
+        found.scan.refuse_problems(loaded).map(with_warning).inspect(|sets| {
+            let all = std::iter::once(&sets.train).chain(&sets.held_out);
+            found.notes.extend(all.flat_map(|rows| rows.notes.clone()));
+        })
     }
 
     /// Loads the prompts of a recipe with rewards like [`Self::rows`].

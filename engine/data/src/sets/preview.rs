@@ -62,9 +62,9 @@ pub struct Preview {
     pub notes: Vec<String>,
 }
 
-/// Returns a preview of the first `count` rows of a training order for a model with `spec`. `tools`
-/// has the schemas of the recipe's tools. If these are all rows, it leaves out those for validation,
-/// whose draw follows the `earlier` stages.
+/// Returns a preview of the first `count` rows that a training order keeps for a model with `spec`. It
+/// reads as many rows as the check of a submission. `tools` has the schemas of the recipe's tools. If
+/// `count` covers all rows, it leaves out those for validation, whose draw follows the `earlier` stages.
 ///
 /// # Errors
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
@@ -75,7 +75,7 @@ pub fn preview_with_tools(
     tools: &[serde_json::Value],
     earlier: &dyn EarlierPrompts,
 ) -> Result<Preview> {
-    let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)), Some(earlier))?;
+    let (settings, tokenizer, reading) = open(order, spec, None, Some(earlier))?;
     let options = &FileOptions::of_recipe(&order.recipe);
     let sets = order.data.sets.as_slice();
     let tokenizer = tokenizer.as_ref();
@@ -89,18 +89,30 @@ pub fn preview_with_tools(
         options,
         tools: Some(tools).filter(|it| !it.is_empty()),
     };
-    let mut dataset = Dataset::load_sets(source, None)?.0;
+    let wanted = usize::try_from(count.max(1)).unwrap_or(usize::MAX);
+    let mut scan = Scan { extent: Extent::FirstRows, ..Scan::default() };
+    let mut loaded = Dataset::load_unpacked(source, &mut scan);
+    let are_too_few = loaded.as_ref().is_ok_and(|(rows, _)| rows.len() < wanted);
+    if scan.is_inconclusive || (scan.is_partial && are_too_few) {
+        scan = Scan { extent: Extent::Bounded, ..Scan::default() };
+        loaded = Dataset::load_unpacked(source, &mut scan);
+    }
+    let mut dataset = scan.refuse_problems(loaded)?.0;
     let draws_rows = matches!(settings.held_out, HeldOut::Part(_) | HeldOut::Rows(_))
         && !options.reads_blocks(&settings);
     // The draw depends on all rows.
-    if draws_rows && !has_more_rows(&order.data, &order.recipe, count, Extent::All)? {
+    if draws_rows
+        && !scan.is_partial
+        && !has_more_rows(&order.data, &order.recipe, count, Extent::All)?
+    {
         let split = Splitting { rule: Split::ByTasks, earlier: Some(earlier) };
         dataset = without_validation(&dataset, &settings, split, split_seed(&order.recipe))?;
     }
-    let mut dataset = dataset.pack(&settings)?;
+    let first = Vec::from_iter(0..dataset.len().min(wanted) as u32);
+    let mut dataset = dataset.select(&first)?.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
     // One document has many blocks.
-    let shown = if options.reads_blocks(&settings) { count.max(1) as usize } else { usize::MAX };
+    let shown = if options.reads_blocks(&settings) { wanted } else { usize::MAX };
     let sequences = (0..dataset.len().min(shown)).map(|i| previews(&dataset.rows(i)?, tokenizer));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
 }

@@ -242,7 +242,7 @@ impl Init {
             checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
         }
         disk.file = draft.written()?;
-        rows::confirm(&draft, &disk, &rows, tools, output)?;
+        rows::confirm(&draft, &disk, &mut rows, tools, output)?;
         tasks::check(&disk, &mut tasks::preflight_with(tools))?;
         if let Some(notice) = test_files::leak_notice(&disk)? {
             output.notice(&notice);

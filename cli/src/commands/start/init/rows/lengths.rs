@@ -129,11 +129,11 @@ fn answer_tokens(lengths: &[usize]) -> Option<u64> {
 }
 
 /// Reads the data by the finished recipe if it shortens or drops rows, and says how many. Refuses to drop most
-/// rows unless the user has chosen that.
+/// rows unless the user has chosen that. The first of `rows` becomes the first that this recipe keeps.
 pub(in crate::commands::start::init) fn confirm(
     draft: &Draft,
     disk: &RecipeOnDisk,
-    rows: &Rows,
+    rows: &mut Rows,
     tools: Option<&Toolbox>,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -145,8 +145,9 @@ pub(in crate::commands::start::init) fn confirm(
     if rows.is_in_blocks || length > rows.longest && prompt_tokens.is_none() {
         return Ok(());
     }
-    let Measured { check: DataCheck { stats, .. }, shortened, .. } =
+    let Measured { check: DataCheck { stats, preview, .. }, shortened, .. } =
         measure_first(disk, MEASURED_MAX, tools)?;
+    rows.first = preview.sequences.into_iter().next().unwrap_or_default();
     let (longer, read) = (stats.truncated + stats.dropped, stats.rows + stats.dropped);
     if shortened > 0 {
         let tokens = prompt_tokens.map(|it| format!(" to {it} tokens")).unwrap_or_default();
