@@ -199,7 +199,7 @@ mod tests {
         let message = refused("(q");
         assert!(message.contains("`(q`") && message.contains("parenthesis"), "{message}");
         assert!(refused("a)|(b").contains("`a)|(b`"));
-        let slow = full_match(r"(?=m)(?:(?:[a-z]+)+\.?)+\d(?!x)!").is_match(&"model".repeat(10));
+        let slow = full_match(r"(?:(?=\w).|(?!\d).)+(?<!l)").is_match(&"model".repeat(10));
         let message = slow.unwrap_err().to_string();
         assert!(message.contains("backtracking steps") && message.contains("list of names"));
     }

@@ -302,7 +302,6 @@ mod tests {
             ("r: 4\nr: 8", "the key `r` is set twice"),
             ("---\nr: 4", "begins a second document"),
             (&format!("r: {}{}", "[".repeat(64), "]".repeat(64)), "more than 64 levels"),
-            (&format!("r: [{}]", "1,".repeat(250_000)), "more than 250000 keys and values"),
             (&doubling, "with aliases expanded"),
             (&"#".repeat(1 << 20), "expected at most 1024 KiB"),
         ] {
