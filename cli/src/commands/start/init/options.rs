@@ -24,6 +24,11 @@ pub(super) fn columns(table: &Table) -> Vec<&Column> {
     table.those(is_list)
 }
 
+/// Returns whether a column has all options of a question as one text, such as `A. bank B. mall`.
+pub(super) fn is_text(column: &Column) -> bool {
+    column.is_called("options choices") && !column.is_nested && column.has_phrases()
+}
+
 pub(super) fn is_list(column: &Column) -> bool {
     column.is_called(words::OPTION_LISTS) && column.mostly(|cell| items(cell).is_some())
 }

@@ -42,7 +42,11 @@ impl<'a> Task<'a> {
         let mut others = known::contents(table);
         others.retain(|it| !it.is_among(&answer.columns) && !it.is_among(&templated));
         let (asked, asked_by) = prompt.unzip();
-        let (asked, options) = (asked.unwrap_or_default(), options::columns(table));
+        let (asked, mut options) = (asked.unwrap_or_default(), options::columns(table));
+        // Beside an instruction, such a text can have settings.
+        if options.is_empty() && question.is_some_and(|it| !it.is_called(words::INSTRUCTIONS)) {
+            options = table.those(options::is_text);
+        }
         Self { table, answer, templated, question, options, others, asked, asked_by }
     }
 
@@ -160,7 +164,7 @@ impl<'a> Task<'a> {
     }
 
     fn is_instruction(&self) -> bool {
-        self.question.is_some_and(|it| it.is_called("instruction prompt"))
+        self.question.is_some_and(|it| it.is_called(words::INSTRUCTIONS))
     }
 
     /// Returns the column with the question, also beside an answer that has no usual name.

@@ -18,6 +18,8 @@ pub(super) const RATINGS: &str = "label score rating reward rewards quality corr
 /// Content of a row, even beside a word of [`METADATA`], as in `user_message`.
 pub(super) const CONTENTS: &str =
     "text sentence message input question prompt query review comment";
+/// Prompts that need not be questions.
+pub(super) const INSTRUCTIONS: &str = "instruction prompt";
 /// Texts that a question is about.
 pub(super) const PASSAGES: &str = "input context passage paragraph article document story text \
     body content dialogue dialog schema table title premise sentence";

@@ -101,6 +101,7 @@ fn a_question_names_what_it_is_about() {
         ("question:phrase answer:sentence verdict:twin", "`verdict` can rate the answers"),
         ("prompt:phrase response:sentence reward:fraction", "`reward` can rate the answers"),
         ("messages:chat notes:document", "would not see `notes`"),
+        ("instruction:phrase output:sentence options:listed", "should read `options`"),
         ("text:lines", "only a number"),
     ] {
         let found = question(columns, &[]).doubt;
