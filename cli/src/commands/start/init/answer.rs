@@ -22,6 +22,8 @@ pub(super) enum Kind {
     Labels(BTreeSet<String>),
     Json,
     Short,
+    /// Numbers on a scale that hardly repeat, so that no answer would match them.
+    Scale,
     /// The first of a list of accepted answers. With the scorers' `column` for that list, if they can
     /// read it and no sampled list is empty.
     Accepted(Option<String>),
@@ -126,6 +128,7 @@ impl<'a> Answer<'a> {
                 format!("the first accepted answer, or `{UNANSWERABLE}`")
             }
             Kind::Short => "short answers".into(),
+            Kind::Scale => "numbers on a scale".into(),
             Kind::Long => "free text".into(),
             Kind::Calculation => "solutions that end in a number".into(),
             Kind::Translation(_) => "translations".into(),
@@ -219,6 +222,8 @@ fn kind_of_text(column: &Column) -> Kind {
     };
     if column.mostly(has_result) {
         Kind::Calculation
+    } else if column.has_scale() && !column.repeats() {
+        Kind::Scale
     } else if has_code(column) {
         Kind::Code
     } else if is_translation {

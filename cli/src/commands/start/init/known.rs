@@ -131,6 +131,10 @@ fn certain_answer<'a>(
         ([_, _], &[labels]) if !has_input => {
             Some((read(table, labels), "the only column with a few repeated values"))
         }
+        ([_, _], []) if !has_input && free.iter().any(|it| it.has_sentences()) => {
+            let scale = free.iter().copied().find(|it| it.has_scale())?;
+            Some((read(table, scale), "named as an answer"))
+        }
         _ => None,
     }
 }

@@ -16,11 +16,12 @@ pub(super) const ROWS_MAX: u64 = 200;
 const TOKENS_UNIT: u64 = 8;
 const TOKENS_MAX: u64 = 1024;
 
-/// Returns the `scorers` for a kind of answer, with a comment. Classes have metrics without them.
+/// Returns the `scorers` for a kind of answer, with a comment. Classes have metrics without them,
+/// and numbers on a scale have only the loss.
 /// If the user has a template for the answer, its text is the only reference.
 fn scorers(kind: &Kind, has_own_template: bool) -> Option<(Value, &'static str)> {
     Some(match kind {
-        Kind::Class => return None,
+        Kind::Class | Kind::Scale => return None,
         Kind::Labels(_) => (json!(["label_f1"]), "F1 of the labels; exact_match needs all of them"),
         Kind::Json => (json!(["json_fields"]), "F1 of the fields; `json` checks only the syntax"),
         Kind::Accepted(Some(list)) if !has_own_template => (

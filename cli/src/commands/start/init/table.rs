@@ -253,7 +253,6 @@ impl Column {
     /// repeat are free text, unless they are few and short.
     pub(super) fn can_be_classes(&self) -> bool {
         let count = self.counts.len();
-        let is_fraction = |value: &str| value.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0);
         let are_few = Classes::are_few(count, self.cells as usize)
             || (2..=RARE_CLASSES_MAX).contains(&count) && self.has_short_values();
         are_few
@@ -269,6 +268,14 @@ impl Column {
                 true => repeats || !self.has_phrases(),
                 false => repeats && self.has_short_values(),
             }
+    }
+
+    /// Returns whether it has the name of a label, and numbers on a scale, such as a `sentiment` of 2.7.
+    pub(super) fn has_scale(&self) -> bool {
+        self.is_called(words::LABELS)
+            && !self.is_called(words::ANSWERS)
+            && self.mostly(|cell| text_of(cell).parse::<f64>().is_ok())
+            && self.filled().any(|cell| is_fraction(&text_of(cell)))
     }
 
     /// Returns whether its average value has as many rows as a class.
@@ -362,6 +369,10 @@ pub(super) fn text_of(cell: &Value) -> Cow<'_, str> {
         Value::String(text) => text.trim().into(),
         other => other.to_string().into(),
     }
+}
+
+fn is_fraction(text: &str) -> bool {
+    text.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0)
 }
 
 fn is_phrase(text: &str) -> bool {

@@ -166,7 +166,7 @@ fn checkable(kind: &Kind, results: &[Option<ResultKind>]) -> Option<Checkable> {
         Kind::Labels(_) => return Some(Checkable::SetsOfLabels),
         Kind::Accepted(_) => return Some(Checkable::ShortTexts),
         Kind::Class => Some(Checkable::Labels),
-        Kind::Short => Some(Checkable::ShortTexts),
+        Kind::Short | Kind::Scale => Some(Checkable::ShortTexts),
         Kind::Long | Kind::Calculation | Kind::Translation(_) | Kind::Code => None,
     };
     let [numbers, formulas] =

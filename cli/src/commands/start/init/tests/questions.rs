@@ -102,6 +102,7 @@ fn a_question_names_what_it_is_about() {
         ("prompt:phrase response:sentence reward:fraction", "`reward` can rate the answers"),
         ("messages:chat notes:document", "would not see `notes`"),
         ("instruction:phrase output:sentence options:listed", "should read `options`"),
+        ("text:sentence score:fraction", "which of the columns `text`, `score` has the answer"),
         ("text:lines", "only a number"),
     ] {
         let found = question(columns, &[]).doubt;

@@ -170,6 +170,8 @@ fn two_columns_get_their_roles_and_a_score() {
         ("prompt:sentence response:sentence", ""),
         ("instruction:sentence output:object", "json_fields"),
         ("text:document summary:sentence", "rougeL"),
+        ("question:sentence answer:fraction", "normalized_match"),
+        ("text:sentence sentiment:fraction", ""),
         ("text:sentence json:json", "json_fields"),
         ("question:sentence sql:sql", "chrf"),
         ("source:sentence target:sentence", "chrf"),
