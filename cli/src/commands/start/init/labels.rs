@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::answer::{Answer, Kind};
 use super::draft::Draft;
 use super::table::Column;
+use super::words;
 use crate::Failure;
 
 /// Longest list of labels in a prompt that every row computes. A longer one would take most of the run.
@@ -101,13 +102,16 @@ pub(super) fn instruction(
     may_list: bool,
 ) -> Result<String, Failure> {
     let classes = class_names(draft, labels_of(answer).unwrap_or_default())?;
-    let list = Vec::from_iter(classes).join(", ");
+    let (list, column) = (Vec::from_iter(classes).join(", "), answer.columns[0]);
     Ok(if may_list && (1..=list_bytes_max(draft, model)?).contains(&list.len()) {
         ClassList::instruction(&list, answer.kind != Kind::Class)
     } else if answer.columns.len() > 1 {
         "Answer with the labels.".into()
+    } else if answer.has_codes() && !column.is_named(words::LABELS) {
+        // Such a name is often that of one class, as `spam` is.
+        format!("Answer with the value of `{}`.", column.name)
     } else {
-        format!("Answer with the {}.", answer.columns[0].name)
+        format!("Answer with the {}.", column.name)
     })
 }
 

@@ -300,6 +300,8 @@ fn the_keys_follow_from_the_columns() {
             "system_prompt",
             json!("Answer with all that apply of: fear, joy, love."),
         ),
+        ("spam:code text:sentence", "system_prompt", json!("Answer with the value of `spam`.")),
+        ("text:sentence label:code", "system_prompt", json!("Answer with the label.")),
         ("text:phrase label:comma", "completion_template", json!("{{ label }}")),
         ("text:phrase label:point", "id2label", json!({"0": "0", "1": "1"})),
         ("text:phrase label:class", "scorers", Value::Null),
