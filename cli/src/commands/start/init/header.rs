@@ -5,7 +5,8 @@ use super::table::{Column, SENTENCE_WORDS_MIN, Table, text_of};
 use super::words;
 
 const SENTENCE_ENDS: [char; 6] = ['.', '?', '!', '。', '？', '！'];
-const REMEDY: &str = "if the table has no header, add one, or its first row is lost";
+const REMEDY: &str = "if the table has no header, its first row is lost; to keep it, add a first \
+    line that names the columns, such as `input` for the prompt and `output` for the answer";
 
 /// Returns a message if the name of a column looks like one of its cells.
 pub(super) fn doubt(table: &Table, answer: Option<&Answer<'_>>) -> Option<String> {
