@@ -67,6 +67,7 @@ use self::question::Flag;
 use self::target::Target;
 use self::terminal::Terminal;
 use crate::Failure;
+use crate::commands::check::data::Checker;
 use crate::commands::check::preview::Shown;
 use crate::commands::inference::eval::scorers_of_flags;
 use crate::commands::options::overwrite::OverwriteArgs;
@@ -181,6 +182,8 @@ impl Init {
         let mut answers: Vec<Flag> = Vec::new();
         let listings = Listings::default();
         let continued = adapter::named_as_model(context, &draft)?;
+        // The check of a recipe with scores tokenises all rows of files up to 16 MiB.
+        let _progress = Checker::new(output);
         // Each answer starts over with its flags, so those flags alone give the same recipe.
         let (mut disk, planned, mut rows) = loop {
             if let Some(name) = &continued {
