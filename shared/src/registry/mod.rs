@@ -7,7 +7,7 @@
 //! The meanings are those of MLflow's registry. `docs/train/models.md` is the guide.
 
 mod files;
-mod origin_test;
+mod origin_evaluation;
 mod reference;
 mod requests;
 mod scores;
@@ -22,7 +22,7 @@ pub use crate::promotion::{
     ScoreChange, ScoreGoal, better_end,
 };
 pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
-pub use origin_test::as_test_of_origin;
+pub use origin_evaluation::as_test_of_origin;
 pub use reference::{ModelRef, VersionChoice, VersionId, names_stored_weights, weight_names};
 pub use requests::{
     AliasRequest, PromoteRequest, RegisterReply, RegisterRequest, RemoveModelReply,

@@ -21,7 +21,10 @@ pub fn as_test_of_origin(
     (wanted, prompts): (&JobSpec, &[PrivatePrompts]),
     (done, inputs): (&EvalSpec, &[Input]),
 ) -> Option<JobSpec> {
-    let work = Work::Eval(EvalSpec { result_of: Some(done.result_of?), ..*wanted.evaluation()? });
+    let own = *wanted.evaluation()?;
+    // The test of a result states how its training stored the base. That of a version follows it by default.
+    let quantization = own.quantization.or(done.quantization);
+    let work = Work::Eval(EvalSpec { result_of: Some(done.result_of?), quantization, ..own });
     let inputs = with_weights_of(&wanted.inputs, prompts, inputs)?;
     Some(JobSpec { work, inputs, ..wanted.clone() })
 }
