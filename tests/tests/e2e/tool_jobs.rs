@@ -94,6 +94,7 @@ fn a_local_evaluation_has_the_tools_of_its_flags_or_its_recipe() {
         let keys = json!({
             "task": task, "init_adapter": "../out", "dataset_name": "../questions.jsonl",
             "model_name_or_path": fixture("tools/model"), "rewards": ["exact_match"],
+            "per_device_train_batch_size": 4,
         });
         lab.write("rl/online.yaml", &keys.to_string());
         lab.run("data check rl/online.yaml", 1, "PPO and online DPO sample without them");

@@ -242,5 +242,7 @@ fn two_versions_outlast_their_jobs_the_leader_and_the_fleet() {
     let of_base = hashes_in(&base);
     let files = Vec::from_iter(seen.files.iter().chain([&of_base]).flat_map(BTreeMap::values));
     wait_until("the files to go", || lab.blobs(0).iter().all(|it| !files.contains(&it)));
-    assert_eq!(eve.json(&format!("model register {} tone", base.display()))["version"], copy + 1);
+    let register = format!("model register {} tone", base.display());
+    eve.refused(&register, "belongs to `ann`");
+    assert_eq!(ann.json(&register)["version"], copy + 1);
 }

@@ -142,7 +142,7 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
         |query: &str| read(api.upload(&format!("/registry/m/evaluations?{query}"), &test));
     for (query, expected, why) in [
         ("versions=2,1&file=test.jsonl", 400, "was trained with scorers"),
-        ("versions=2,9&file=test.jsonl&scorers=rougeL", 409, "no version 9"),
+        ("versions=2,9&file=test.jsonl&scorers=rougeL", 404, "no version 9"),
         ("versions=prod&file=test.jsonl&scorers=rougeL", 400, "one or two numbers"),
         ("versions=2&file=eval_options.json&scorers=rougeL", 400, "a name of rows"),
     ] {

@@ -90,7 +90,7 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     let (zero, two) = ("base, 0-shot", "base, 2-shot");
     let names = each("baselines", "name");
     assert_eq!(names.as_array().unwrap()[..4], [zero, two, zero, two], "{study:#}");
-    assert_eq!(study["baselines"][4]["scores"]["exact_match@test.csv"], 2.0 / 3.0, "{study:#}");
+    assert_eq!(study["baselines"][4]["scores"]["acc@test.csv"], 2.0 / 3.0, "{study:#}");
 
     assert_has(&text(sandbox, "compare --sweep study-grid --markdown", 0), "| base, 2-shot |");
     assert_has(&text(sandbox, "compare --sweep study-grid --latex", 0), "\\pm");

@@ -245,7 +245,8 @@ fn a_reader_sets_their_own_secrets_and_an_admin_continues_with_the_owners() {
     lab.says(bob, "job clone 1 --set notify=null --set rewards=[json] --set max_steps=1");
 
     lab.home.json("agent resume desk");
-    lab.says(ann, "sweep r.json --name grid --set sweep.parameters.seed=[1] --wait");
+    let seeds = "--set sweep.parameters.seed=[1] --set sweep_mean_over_seeds=false";
+    lab.says(ann, &format!("sweep r.json --name grid {seeds} --wait"));
     assert_clean("extend", &lab.says(admin, "sweep extend grid --set seed=2 --wait"));
     assert!(has_secrets(lab.home.json("sweep show grid")["trials"][1]["job"].as_u64().unwrap()));
 }

@@ -106,7 +106,7 @@ pub(super) const METHODS: &[Case] = &[
         r#"peft_type=IA3 target_modules=["v_proj","up_proj"] feedforward_modules=["up_proj"]
         load_in_8bit=true optim=adamw_anyprecision optim_args=momentum_dtype=bfloat16"#,
     ],
-    ["", "int8_matmul=true"],
+    ["", "int8_matmul=true allow_imprecise_gradient=true"],
     ["", "use_peft=false freeze_trainable_layers=1 optimizer_in_backward=true max_grad_norm=0"],
     ["", r#"use_peft=false unfrozen_parameters=["lm_head"]"#],
     ["model_name_or_path=quantised.gguf", "compute_dtype=bfloat16"],

@@ -74,7 +74,7 @@ fn a_stage_ignores_no_key_and_is_checked_after_every_earlier_trial() {
         assert!(error.contains("stage `b`: ") && error.contains(cause), "{error}");
     }
     let prompts = json!({
-        "predict_with_generate": true, "eval_max_new_tokens": 2, "metric_for_best_model": "exact_match",
+        "predict_with_generate": true, "eval_max_new_tokens": 25, "metric_for_best_model": "exact_match",
         "sweep": {"parameters": {"system_prompt": ["Hi", "sky?".repeat(25)]}},
     });
     lab.write("q.jsonl", json!({"question": "sky?".repeat(105), "answer": "blue"}).to_string());

@@ -31,9 +31,9 @@ fn recipe(sandbox: &Sandbox) -> PathBuf {
     let path = sandbox.folder().join("rates.yaml");
     let text = format!(
         "name: rates\nmodel_name_or_path: {}\ndataset_name: {}\neval_dataset: {}\nmax_steps: 27\n\
-         max_length: 64\nsweep:\n  max_trials: 12\n  parameters:\n    \
+         max_length: 64\nper_device_train_batch_size: 4\nsweep:\n  max_trials: 12\n  parameters:\n    \
          learning_rate: {{min: 1e-4, max: 1e-1, distribution: log_uniform}}\n    r: [4, 8]\n    \
-         per_device_train_batch_size: [2, 4]\n",
+         lora_alpha: [8, 16]\n",
         small_model().display(),
         demo_asset("data.jsonl").display(),
         demo_asset("held_out.jsonl").display()
