@@ -33,6 +33,7 @@ fn on_cpu(steps: u64, rows: u64) -> Scenario {
     let mut scenario = Scenario::tiny(json!({
         "max_steps": steps, "per_device_train_batch_size": rows, "test_split_size": 12, "r": 2,
         "max_length": 51, "over_length": "truncate", "per_device_eval_batch_size": 12,
+        "load_best_model_at_end": false,
     }));
     scenario.order.device = Device::Cpu;
     scenario

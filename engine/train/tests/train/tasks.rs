@@ -301,7 +301,7 @@ pub(crate) struct Notes(pub(crate) String);
 impl Observer for Notes {
     fn event(&mut self, event: TrainerEvent) {
         if let TrainerEvent::Log { message } = event {
-            self.0 += &message;
+            self.0 += &(message + "\n");
         }
     }
 }
@@ -445,7 +445,7 @@ fn a_result_of_rewards_is_asked_as_its_rollouts_were() {
 #[test]
 #[ignore = "slow"]
 fn a_result_keeps_the_answers_of_its_own_weights_and_of_its_base() {
-    let labelled = |it| format!("{}\n", json!({"question": "Calm?", "answer": it}));
+    let labelled = |it| format!("{}\n", json!({"question": "Calm now?", "answer": it}));
     let choice = json!({"question": "The sea is", "choices": ["dry", "wet"], "answer": 1});
     let text = ["Yes", "Yes", "Yes", "No"].map(labelled).concat() + &choice.to_string();
     let ((_rows, rows), (_tasks, tasks)) = (file("rows.jsonl", CALM), file("tasks.jsonl", &text));
