@@ -25,6 +25,9 @@ pub mod tls;
 pub mod v1;
 pub mod waiting;
 
+// `Cargo.toml` says why it is listed.
+use protobuf as _;
+
 pub use client::{Client, ClientError, ErrorCode, uses_tls};
 pub use connections::{Connection, ConnectionLimits, Incoming, PendingAnswer};
 pub use convert::{ConvertError, peak};
