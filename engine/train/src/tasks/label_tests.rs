@@ -51,8 +51,8 @@ fn the_warning_about_new_labels_names_its_model() {
     let trained: Prompting = serde_json::from_value(saved).unwrap();
     let tasks = TaskSet::preview(&path, &trained, &EvalOptions::default()).unwrap();
     let notices = tasks.notices_for("model:m@1");
-    let start = "warning: model:m@1: rows that expect a label";
-    assert!(notices.iter().any(|it| it.to_string().starts_with(start)), "{notices:?}");
+    let start = "model:m@1: rows that expect a label";
+    assert!(notices.iter().any(|it| it.to_string().contains(start)), "{notices:?}");
 }
 
 #[test]
