@@ -112,6 +112,20 @@ fn a_recipe_by_hand_learns_a_book_and_poems_whole() {
 
 #[test]
 #[ignore = "slow"]
+fn a_version_is_not_tested_on_the_text_whose_blocks_it_has_split() {
+    let lab = Lab::new();
+    let poem = |n| format!("The tide came in at {n},\nAnd left a zebra.\n\n");
+    lab.write("book.txt", &(0..30).map(poem).collect::<String>());
+    lab.recipe("r", &json!({"dataset_name": "book.txt", "test_split_size": 1}));
+    lab.run("submit r.yaml --wait", 0, "");
+    lab.run("model register 1 c", 0, "");
+    let eval = "eval model:c@1 --fleet --wait --data book.txt";
+    lab.run(eval, 1, "with `--keep-trained-rows`");
+    assert_eq!(lab.json(&format!("{eval} --keep-trained-rows"))[0]["rows"], 1);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_preview_refuses_and_drops_the_rows_that_training_does() {
     let lab = Lab(Sandbox::new(PROGRAM));
     let marked = |n: usize| json!({"text": format!("Day {n}."), "spam": n % 2});

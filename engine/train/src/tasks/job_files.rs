@@ -45,7 +45,10 @@ pub fn write_option_files(
 /// # Errors
 /// If the hashes cannot be read or written.
 pub fn write_learned_among(weights: &Path, tasks: &TaskSet, folder: &Path) -> Result<PathBuf> {
-    TrainedPrompts::read([weights])?.among(tasks.row_ids.all()).write(folder)?;
+    let trained = TrainedPrompts::read([weights])?;
+    let learned = Vec::from_iter(tasks.row_ids.all().filter(|id| trained.has(*id)));
+    // The evaluator knows a text with held-out blocks by its having both hashes.
+    trained.among(learned.into_iter().flat_map(|id| [id, id.held_out()])).write(folder)?;
     Ok(folder.join(TRAINED_PROMPTS_FILE))
 }
 
