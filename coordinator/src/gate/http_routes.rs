@@ -429,12 +429,12 @@ The body is a file of rows, of at most 2 MiB.
 The query takes these keys:
 
 - `versions`: one number, or two with a comma.
-- `file`: the name of the file, such as `test.csv`. Its extension tells the format.
+- `file`: the name of the file, such as `test.csv`. Its extension tells the format. `.txt` and `.md` are refused.
 - `scorers`: names of built-in scorers, with commas. A version that was trained with scorers needs it.
 - `max_new_tokens`: an optional limit, as in `eval`.
 
 The reply has the `ids` of the new jobs in the order of `versions`, and `warnings`.
-A version that was trained with tools or images is refused.",
+A version that was trained with tools, images, `sample_by` or a `packing_strategy` that splits rows is refused.",
         },
         RouteRow {
             heading: "Promote a version",

@@ -1,6 +1,7 @@
 //! The job that evaluates a version on rows that were sent over HTTP. Its answers are for [`super::promotion`].
 //!
-//! The coordinator reads no rows and gets no code here. So it refuses a version whose test needs tools or images.
+//! The coordinator reads no rows and gets no code here. So it refuses a version whose test needs tools or images,
+//! or depends on how its training has read plain text.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_scheduler::registry::prompts::inputs_with_prompts;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{Packing, RecipeKeys};
 use fleetune_shared::registry::{ModelVersion, VersionId};
 use fleetune_shared::saved_prompting::SavedPrompting;
 use serde_json::{Value, json};
@@ -42,6 +43,12 @@ pub(crate) async fn measured_version(
         return Err(Error::Invalid(format!(
             "{id} was trained with tools or images, which this route cannot give it; \
              `fleetune model promote` and `fleetune eval` can"
+        )));
+    }
+    if recipe.sample_by.is_some() || Packing(recipe.packing_strategy).splits() {
+        return Err(Error::Invalid(format!(
+            "{id} was trained on plain text or in blocks, and this route cannot read a test in the \
+             same way; `fleetune eval --fleet` can"
         )));
     }
     if !has_scorers && was_scored(&card) {

@@ -10,7 +10,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use fleetune_scheduler::compare::scored::model_warnings;
 use fleetune_shared::eval_files::eval_setting_files;
-use fleetune_shared::input_names::{EvalFile, is_image_pack};
+use fleetune_shared::input_names::{EvalFile, is_image_pack, may_name_plain_text};
 use fleetune_shared::job::{EVAL_NEW_TOKENS, name_of_work};
 use fleetune_shared::job_evaluation::LIMIT_FOLLOWS;
 use fleetune_shared::main_score::MainScore;
@@ -89,6 +89,11 @@ impl EvaluationQuery {
         if name.contains('/') || EvalFile::of_data(name).is_some() || is_image_pack(name) {
             let why = format!("`file` is `{name}`, expected a name of rows without a folder");
             return Err(Error::Invalid(why));
+        }
+        if may_name_plain_text(name) {
+            return Err(Error::Invalid(format!(
+                "`file` is `{name}`, and this route reads no plain text; `fleetune eval --fleet` does"
+            )));
         }
         Ok(name)
     }

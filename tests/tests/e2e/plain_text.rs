@@ -6,6 +6,7 @@ use fleetune_tests::Sandbox;
 use serde_json::{Value, json};
 
 use crate::PROGRAM;
+use crate::serving::{Api, read};
 use crate::small_model::small_model;
 use crate::sweeps::commands::Lab;
 
@@ -122,6 +123,12 @@ fn a_version_is_not_tested_on_the_text_whose_blocks_it_has_split() {
     let eval = "eval model:c@1 --fleet --wait --data book.txt";
     lab.run(eval, 1, "with `--keep-trained-rows`");
     assert_eq!(lab.json(&format!("{eval} --keep-trained-rows"))[0]["rows"], 1);
+
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused");
+    let rows = json_lines((0..2).map(|n| json!({"text": document(n)})));
+    let (status, reply) =
+        read(api.upload("/registry/c/evaluations?versions=1&file=t.jsonl", &rows));
+    assert!(status == 400 && reply.to_string().contains("trained on plain text"), "{reply}");
 }
 
 #[test]

@@ -145,6 +145,7 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
         ("versions=2,9&file=test.jsonl&scorers=rougeL", 404, "no version 9"),
         ("versions=prod&file=test.jsonl&scorers=rougeL", 400, "one or two numbers"),
         ("versions=2&file=eval_options.json&scorers=rougeL", 400, "a name of rows"),
+        ("versions=2&file=novel.txt&scorers=rougeL", 400, "reads no plain text"),
     ] {
         let (status, reply) = evaluate(query);
         assert!(status == expected && reply.to_string().contains(why), "{query}: {status} {reply}");
