@@ -131,17 +131,10 @@ impl Blobs {
     /// Stores small blobs. The maximum message size limits their total size.
     async fn put_small(&self, call: Call<v1::PutSmallRequest>) -> Reply<v1::PutReply> {
         let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
-        self.coordinator.require_disk_space(0)?;
         let v1::PutSmallRequest { blobs, upload } = call.request;
-        let file = |blob: &v1::SmallBlob| Ok((hash(&blob.hash)?, blob.bytes.len() as u64));
-        let files: Vec<_> = blobs.iter().map(file).collect::<Result<_, Error>>()?;
-        self.count_uploads(&call.caller, files.clone()).await?;
-        let store = self.coordinator.blobs.for_upload(&upload)?;
-        let put = move || -> Result<(), Error> {
-            blobs.iter().try_for_each(|blob| Ok(store.put(hash(&blob.hash)?, &blob.bytes)?))
-        };
-        spawn_blocking(put).await??;
-        self.coordinator.copy_upload(&files).await?;
+        let file = |blob: v1::SmallBlob| Ok((hash(&blob.hash)?, blob.bytes));
+        let files: Vec<_> = blobs.into_iter().map(file).collect::<Result<_, Error>>()?;
+        self.coordinator.store_uploads(call.caller.user().cloned(), &upload, files).await?;
         Ok(v1::PutReply {})
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -40,7 +40,6 @@ use crate::journal::LogLine;
 use crate::requests::{
     Caller, Identity, Views, bookings, control, model_card, sweep_control, sweeps,
 };
-use crate::tasks::spawn_blocking;
 
 /// Maximum number of waiting jobs in the overview.
 const QUEUE_SHOWN: u32 = 200;
@@ -287,13 +286,7 @@ pub(super) async fn ask(
             format!("`max_new_tokens` is {max_new_tokens}, expected 1 to {ANSWER_TOKENS_MAX}");
         return Err(Error::Invalid(message).into());
     }
-    let row = format!("{}\n", json!({"question": question}));
-    let mut data = Vec::new();
-    for (name, content) in eval_setting_files(options.map(Value::Object), &[]) {
-        data.push(data_input(&visit, name, content.to_string()).await?);
-    }
-    data.push(data_input(&visit, "question.jsonl", row).await?);
-    let mut specs = Vec::new();
+    let mut results = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
         let job = Views::new(&visit.coordinator, &visit.caller).job(id);
@@ -302,13 +295,23 @@ pub(super) async fn ask(
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
         let unsaved = unsaved_prompting(artifact, &job.recipe_json, &job.inputs)
             .map_err(|why| Error::Invalid(format!("the recipe of job {id}: {why}")))?;
+        let format = unsaved.map(|prompting| (artifact.input_role(), json!(prompting).to_string()));
+        let name = name_of_work("answer", &job.name);
+        results.push((name, MeasuredWeights::of_job(job, artifact), format));
+    }
+    let row = format!("{}\n", json!({"question": question}));
+    let mut data = Vec::new();
+    for (name, content) in eval_setting_files(options.map(Value::Object), &[]) {
+        data.push(data_input(&visit, name, content.to_string()).await?);
+    }
+    data.push(data_input(&visit, "question.jsonl", row).await?);
+    let mut specs = Vec::new();
+    for (name, weights, format) in results {
         let mut inputs = data.clone();
-        if let Some(text) = unsaved.map(|prompting| json!(prompting).to_string()) {
-            let format = data_input(&visit, PROMPTING, text).await?;
-            inputs.push(Input { role: artifact.input_role(), ..format });
+        if let Some((role, text)) = format {
+            inputs.push(Input { role, ..data_input(&visit, PROMPTING, text).await? });
         }
-        let spec = MeasuredWeights::of_job(job, artifact).job(inputs, max_new_tokens, None);
-        specs.push(JobSpec { name: name_of_work("answer", &job.name), ..spec });
+        specs.push(JobSpec { name, ..weights.job(inputs, max_new_tokens, None) });
     }
     let (ids, warnings) =
         submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;
@@ -319,15 +322,15 @@ pub(super) async fn ask(
 pub(super) async fn data_input(
     visit: &Visit,
     name: &str,
-    content: impl Into<Bytes>,
+    content: impl Into<Vec<u8>>,
 ) -> Result<Input, WebError> {
-    let content: Bytes = content.into();
+    let content: Vec<u8> = content.into();
     let blob = BlobHash(*blake3::hash(&content).as_bytes());
     let name =
         FileName::try_from(name.to_owned()).map_err(|error| Error::Internal(error.to_string()))?;
     let file = ArtifactFile { name, blob, bytes: ByteSize(content.len() as u64) };
-    let blobs = visit.coordinator.blobs.clone();
-    spawn_blocking(move || blobs.put(blob, &content[..])).await??;
+    let user = visit.caller.user().cloned();
+    Box::pin(visit.coordinator.store_uploads(user, "", vec![(blob, content)])).await?;
     Ok(Input { role: InputRole::Data, file })
 }
 

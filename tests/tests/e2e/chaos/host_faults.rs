@@ -13,6 +13,8 @@ use nix::unistd::Pid;
 use crate::PROGRAM;
 use crate::chaos::disk::SmallDisk;
 use crate::chaos::recipe;
+use crate::serving::{Api, read};
+use crate::small_model::small_model;
 
 /// Submits a job that never ends, with a checkpoint every few steps.
 fn submit_endless(sandbox: &Sandbox) -> u64 {
@@ -50,6 +52,38 @@ fn a_coordinator_with_a_full_disk_is_read_only_until_there_is_space() {
         sandbox.kill_coordinator();
         sandbox.start_coordinator();
         assert_eq!(ids(), [after, before]);
+    });
+}
+
+#[test]
+#[ignore = "needs iproute2, and root or user namespaces"]
+fn uploads_over_http_keep_to_the_limit_of_a_user_and_leave_space_on_the_disk() {
+    in_namespaces(|_| {
+        shell("ip link set lo up");
+        let sandbox = Sandbox::new(PROGRAM);
+        sandbox.kill_coordinator();
+        let disk = SmallDisk::mount(&sandbox.folder().join("coordinator"), 160);
+        sandbox.start_coordinator();
+        let model = small_model().display().to_string();
+        sandbox.json(&["model", "register", &model, "m"]).expect("a version");
+        let created = sandbox.json(&["token", "create", "--user", "ann", "--role", "submitter"]);
+        let created = created.expect("a token");
+        let token = created["token"].as_str().expect("a text");
+        let api = Api::new(format!("{}/api", sandbox.url()), token);
+        let assert_refused = |number: usize, why: &str| {
+            let rows = format!("{number:02}").repeat(1_000_000);
+            let (_, reply) =
+                read(api.upload("/registry/m/evaluations?versions=1&file=t.jsonl", &rows));
+            assert!(reply.to_string().contains(why), "upload {number}: {reply}");
+        };
+
+        // A quarter of the disk holds 20 of these files.
+        for number in 0..20 {
+            assert_refused(number, "t.jsonl: line 1");
+        }
+        assert_refused(20, "that no job needs");
+        disk.shrink();
+        assert_refused(21, "disk has only");
     });
 }
 

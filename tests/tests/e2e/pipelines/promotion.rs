@@ -1,5 +1,6 @@
 //! The gate of an alias, in a pipeline, on the command line and over HTTP.
 
+use fleetune_shared::BlobHash;
 use fleetune_tests::wait_until;
 use serde_json::{Value, json};
 
@@ -150,6 +151,11 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
         let (status, reply) = evaluate(query);
         assert!(status == expected && reply.to_string().contains(why), "{query}: {status} {reply}");
     }
+    assert_eq!(read(api.send("/answers", &json!({"jobs": [9], "question": "Why?"}))).0, 404);
+    let question = blake3::hash(b"{\"question\":\"Why?\"}\n");
+    let question = [BlobHash(*question.as_bytes())];
+    assert_eq!(lab.0.ask(async |client| client.stat(&question).await), [Some(0)], "is not stored");
+
     let (status, reply) = evaluate("versions=2,1&file=test.jsonl&scorers=rougeL&max_new_tokens=2");
     assert_eq!((status, &reply["ids"]), (200, &json!([3, 4])), "{reply}");
     for id in [3, 4] {
