@@ -434,7 +434,8 @@ The query takes these keys:
 - `max_new_tokens`: an optional limit, as in `eval`.
 
 The reply has the `ids` of the new jobs in the order of `versions`, and `warnings`.
-A version that was trained with tools, images, `sample_by` or a `packing_strategy` that splits rows is refused.",
+A version that was trained with tools, images, `sample_by` or a `packing_strategy` that splits rows is refused.
+So is one with [the hashes of another user's prompts](registry.md#promote-over-http), also for an admin.",
         },
         RouteRow {
             heading: "Promote a version",

@@ -32,8 +32,14 @@ pub(crate) async fn measured_version(
     coordinator.node.read_barrier().await?;
     let (version, stored) = coordinator.state(|state| {
         let (_, found) = Registry::of(state).find(&id.clone().into()).map_err(Error::Unready)?;
-        let stored = inputs_with_prompts(state, found, |user| caller.owns(user));
+        let stored = inputs_with_prompts(state, found, |user| caller.is_owner(state, user));
         Ok::<_, Error>((found.clone(), stored))
+    })?;
+    let stored = stored.ok_or_else(|| {
+        Error::Denied(format!(
+            "{id} keeps the hashes of another user's prompts, which this route would give to the \
+             readers of your job; use `fleetune eval --fleet`"
+        ))
     })?;
     let card = model_card::card_of_version(coordinator, version.card.as_ref()).await?;
     let card = card.unwrap_or_default();

@@ -219,6 +219,15 @@ impl Caller {
         self.is_admin() || self.user().is_some_and(|name| name.as_str() == owner)
     }
 
+    /// Whether the caller is `owner`, and not just an admin. The coordinator's account works under
+    /// every name that has never had a token.
+    pub(crate) fn is_owner(&self, state: &State, owner: &str) -> bool {
+        match &self.identity {
+            Identity::User { name, .. } => name.as_str() == owner,
+            other => *other == Identity::Local && !has_had_token(state, owner),
+        }
+    }
+
     /// Whether the caller may read a job with its log and files.
     pub(crate) fn can_read(&self, job: &Job) -> bool {
         match &self.identity {

@@ -1,7 +1,8 @@
 //! The private hashes of prompts that a new version keeps, and that an evaluation of a version gets.
 //!
-//! A job gets from a version only the hashes that match its own rows. So its result lacks the others, and so does
-//! each result that is made from it.
+//! A job from the command line gets from a version only the hashes that match its own rows. So its result lacks the
+//! others, and so does each result that is made from it. The coordinator reads no rows, so an evaluation over HTTP
+//! gets whole files, which must all be its user's own.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -33,29 +34,32 @@ pub fn private_prompts(
     all
 }
 
-/// Returns the files of a version as the inputs of an evaluation, for a user who `owns` what belongs to some users.
-/// They have the hashes that this user may read, so that the job leaves out the rows that the version has learned.
+/// Returns the files of a version as the inputs of an evaluation. They have all its hashes, so that the job leaves
+/// out the rows that the version has learned. The job's readers get those too, so it returns `None` unless each
+/// belongs to a user for whom `is_submitter` holds.
 #[must_use]
 pub fn inputs_with_prompts(
     state: &State,
     version: &ModelVersion,
-    owns: impl Fn(&str) -> bool,
-) -> Vec<Input> {
+    is_submitter: impl Fn(&str) -> bool,
+) -> Option<Vec<Input>> {
     let (mut inputs, role) = (version.weights.inputs(), version.weights.artifact().input_role());
     let is_withheld = |it: &Input| it.role == role && it.file.name.as_str() == TRAINED_PROMPTS_FILE;
-    let Some(at) = inputs.iter().position(is_withheld) else { return inputs };
+    let Some(at) = inputs.iter().position(is_withheld) else { return Some(inputs) };
     let (withheld, all) = (inputs.remove(at).file, prompts_of(state, version));
-    let mut files =
-        Vec::from_iter(all.iter().filter(|it| owns(&it.user)).map(|it| it.file.clone()));
+    if !all.iter().all(|it| is_submitter(&it.user)) {
+        return None;
+    }
+    let mut files = Vec::from_iter(all.into_iter().map(|it| it.file));
     // That file tells the job that prompts are missing.
-    if files.is_empty() || files.len() < all.len() {
+    if files.is_empty() {
         files.push(withheld);
     }
     for (index, file) in files.into_iter().enumerate() {
         let name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
         inputs.push(Input { role, file: ArtifactFile { name, ..file } });
     }
-    inputs
+    Some(inputs)
 }
 
 /// Returns the versions whose weights are among `inputs`, or among those of the jobs that led to them. Only the

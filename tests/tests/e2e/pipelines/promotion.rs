@@ -176,6 +176,20 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
     let evidence = model["history"][0]["evidence"][0].as_str().unwrap();
     let start = "no worse on test.jsonl: rougeL 0.0000 to 0.0000 (lower is better, 5 rows";
     assert!(evidence.starts_with(start), "{evidence}");
+
+    lab.recipe("sft", &json!({"seed": 3}));
+    lab.run("submit sft.yaml --user ann --wait", 0, "");
+    lab.run("model register 5 m", 0, "");
+    let [ann, ada] = ["ann", "ada"].map(|user| {
+        let created = lab.json(&format!("token create --user {user} --role admin"));
+        Api::new(format!("{}/api", lab.0.url()), created["token"].as_str().unwrap())
+    });
+    for (caller, expected) in [(&api, 403), (&ada, 403), (&ann, 200)] {
+        let route = "/registry/m/evaluations?versions=3&file=test.jsonl&max_new_tokens=2";
+        let (status, reply) = read(caller.upload(route, &test));
+        let is_refused = reply.to_string().contains("another user's prompts");
+        assert_eq!((status, is_refused), (expected, expected == 403), "{reply}");
+    }
 }
 
 #[test]
