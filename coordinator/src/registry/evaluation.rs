@@ -51,7 +51,8 @@ pub(crate) async fn measured_version(
              `fleetune model promote` and `fleetune eval` can"
         )));
     }
-    if recipe.sample_by.is_some() || Packing(recipe.packing_strategy).splits() {
+    let has_blocks = recipe.packing == Some(true) && Packing(recipe.packing_strategy).splits();
+    if recipe.sample_by.is_some() || has_blocks {
         return Err(Error::Invalid(format!(
             "{id} was trained on plain text or in blocks, and this route cannot read a test in the \
              same way; `fleetune eval --fleet` can"

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
+use fleetune_loopback::own_user;
 use fleetune_proto::client::transport::RETRIED_HEADER;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_scheduler::serving::reference::may_read;
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::identity::Identity;
 use crate::error::Error;
+use crate::local_admin::is_local_admin;
 use crate::security::has_had_token;
 
 /// Sender of one request. Clones share what the handler tells the gate.
@@ -219,13 +221,15 @@ impl Caller {
         self.is_admin() || self.user().is_some_and(|name| name.as_str() == owner)
     }
 
-    /// Whether the caller is `owner`, and not just an admin. The coordinator's account works under
-    /// every name that has never had a token.
+    /// Whether the caller is `owner`, and not just an admin. Work of a name that never had a token
+    /// belongs to the coordinator's own account, which can read all of it in its data folder.
     pub(crate) fn is_owner(&self, state: &State, owner: &str) -> bool {
-        match &self.identity {
-            Identity::User { name, .. } => name.as_str() == owner,
-            other => *other == Identity::Local && !has_had_token(state, owner),
-        }
+        let (has_name, has_data_folder) = match &self.identity {
+            Identity::User { name, .. } => (name.as_str() == owner, is_local_admin(name.as_str())),
+            Identity::Local => (own_user() == owner, true),
+            Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => return false,
+        };
+        has_name || (has_data_folder && !has_had_token(state, owner))
     }
 
     /// Whether the caller may read a job with its log and files.

@@ -2,30 +2,14 @@
 //!
 //! Only the owner sees those secrets. Admins do not, so what they change for an owner gets them back here.
 
-use fleetune_loopback::own_user;
-use fleetune_scheduler::state::{Job, State};
+use fleetune_scheduler::state::Job;
 use fleetune_shared::recipe::secrets::{has_placeholder, hide_value, public_values, restore_value};
 use fleetune_shared::recipe::{RecipeError, RecipeKeys};
 use fleetune_shared::reward_permissions::without_commands;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
 use fleetune_shared::{JobSpec, PipelineView, SweepSpec, SweepView, Work};
 
-use super::caller::Caller;
-use super::identity::Identity;
 use crate::error::Error;
-use crate::local_admin::is_local_admin;
-use crate::security::has_had_token;
-
-/// Returns whether the caller may see the secrets of this owner. Work of a name that never had a token
-/// belongs to the coordinator's own account, which can read all secrets in its data folder.
-pub(super) fn are_shown(state: &State, caller: &Caller, owner: &str) -> bool {
-    let (is_owner, has_data_folder) = match caller.identity() {
-        Identity::User { name, .. } => (name.as_str() == owner, is_local_admin(name.as_str())),
-        Identity::Local => (own_user() == owner, true),
-        Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => return false,
-    };
-    is_owner || (has_data_folder && !has_had_token(state, owner))
-}
 
 pub(super) fn hide_in_job(job: &Job, view: &mut JobView) {
     let keys = job.spec.to_recipe().map(|recipe| recipe.keys().clone().with_placeholders());

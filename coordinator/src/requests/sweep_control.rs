@@ -53,7 +53,7 @@ pub(crate) async fn spec(
     sweeps::require_changeable(coordinator, caller, name).await?;
     coordinator.state(|state| {
         let spec = find(state, name)?.spec.clone();
-        let is_shown = secrets::are_shown(state, caller, &spec.user);
+        let is_shown = caller.is_owner(state, &spec.user);
         Ok(if is_shown { spec } else { secrets::hidden_sweep_spec(spec) })
     })
 }

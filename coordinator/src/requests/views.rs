@@ -159,7 +159,7 @@ impl<'a> Views<'a> {
 
     /// Returns whether the caller gets placeholders for the secrets of this owner.
     fn hides_secrets_of(&self, owner: &str) -> bool {
-        !secrets::are_shown(&self.state, self.caller, owner)
+        !self.caller.is_owner(&self.state, owner)
     }
 
     /// Returns the specification of a job that the caller may read.
