@@ -315,20 +315,22 @@ fn preemptions(
         let excess = (here.len() as u32).saturating_sub(capacity.slots_max);
         let (mut open, mut slots, mut cost) =
             (capacity.now, capacity.slots_now, (i32::MIN, 0, 0, at));
+        let clashes = |chosen: &[JobId]| {
+            here.iter().any(|(other, _)| {
+                word(job).is_some() && word(other) == word(job) && !chosen.contains(&other.id)
+            })
+        };
         for (other, lease) in victims {
             open += lease.vram_bytes.0;
             slots += 1;
             chosen.push(other.id);
             cost =
                 (cost.0.max(priority(state, other)), chosen.len(), cost.2 + lease.vram_bytes.0, at);
-            if open >= bytes && slots > excess {
+            if open >= bytes && slots > excess && !clashes(&chosen) {
                 break;
             }
         }
-        let clash = here.iter().any(|(other, _)| {
-            word(job).is_some() && word(other) == word(job) && !chosen.contains(&other.id)
-        });
-        let helps = !chosen.is_empty() && open >= bytes && slots > excess && !clash;
+        let helps = !chosen.is_empty() && open >= bytes && slots > excess && !clashes(&chosen);
         if helps && best.as_ref().is_none_or(|(least, _)| cost < *least) {
             best = Some((cost, chosen));
         }
@@ -532,6 +534,26 @@ fn only_a_job_that_ends_in_time_passes_a_waiting_one() {
     let events = [submit(10, 4), submit(17, 4), submit(5, 4), submit(5, 3)];
     let fleet = compare_with_durations(&events).unwrap();
     assert_eq!([2, 3, 4, 5].map(|id| fleet.place(JobId(id)).is_some()), [true, false, false, true]);
+}
+
+#[test]
+fn preemption_goes_on_until_the_job_with_the_same_anti_affinity_leaves() {
+    let submit = |gib, user, priority, keys| Event::Submit { gib, user, priority, keys };
+    compare_with_durations(&[
+        submit(5, 1, 0, 5),
+        submit(11, 0, 1, 6),
+        submit(5, 0, 1, 3),
+        Event::Step { job: 28, what: 4 },
+        submit(2, 0, 0, 1),
+        Event::Step { job: 27, what: 2 },
+        submit(1, 1, 0, 4),
+        submit(9, 1, 1, 1),
+        Event::Wait(3_864_920),
+        Event::Step { job: 56, what: 3 },
+        Event::Limit { user: Some("ann"), priority_max: Some(0), gpus_max: Some(0) },
+        Event::Step { job: 22, what: 2 },
+    ])
+    .unwrap();
 }
 
 proptest! {
