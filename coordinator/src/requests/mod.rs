@@ -24,6 +24,7 @@ pub(crate) mod shares;
 pub(crate) mod submission;
 pub(crate) mod sweep_control;
 pub(crate) mod sweeps;
+mod uploads;
 pub(crate) mod views;
 
 pub(crate) use admission::owner_of;
