@@ -30,7 +30,7 @@ async function converse(generate, model, providerOptions) {
       experimental_telemetry: { isEnabled: false },
     });
     assert.equal(await result.text, ANSWER, question);
-    const [calls, results, answer] = (await result.response).messages;
+    const [calls, results, answer] = await result.responseMessages;
     // An application may record results as they finish.
     messages.push(calls, { ...results, content: [...results.content].reverse() }, answer);
   }
