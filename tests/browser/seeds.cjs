@@ -18,10 +18,10 @@ async function prepare({ fleetune, recipe, wait }, { training, data }) {
 }
 
 /** Checks that a chart has a line with a band for each group, which ends at the mean of the command. */
-async function testCurves({ page, check, text }, chart, groups) {
+async function testCurves({ page, check, text }, chart, groups, metric = "eval_loss") {
   const legend = await text(`${chart} .readout > span`);
   const entry = ({ values, jobs, metrics }) =>
-    `system_prompt=${values.system_prompt} (jobs ${jobs.join(", ")}) ${metrics.eval_loss.mean.toFixed(4)} at 8`;
+    `system_prompt=${values.system_prompt} (jobs ${jobs.join(", ")}) ${metrics[metric].mean.toFixed(4)} at 8`;
   check("a legend has values and means", legend.split("|").sort().join() === groups.map(entry).sort().join(), legend);
   check("seeds share a line with a band", (await page.$$(`${chart} g.held .band`)).length === groups.length);
   check("a line has its name as a tooltip", (await text(`${chart} g.held title`)).includes(`=${MARKUP} (jobs`));
@@ -52,8 +52,8 @@ async function test(tools, sweep) {
 
   await visit(`/sweeps/${sweep}`, "#study table");
   const headings = await text(".trials thead tr:last-child th");
-  check("a trial's values come first, the seed last", headings.startsWith("Job|system_prompt|seed|loss"), headings);
-  await testCurves({ ...tools, text }, "#curves", groups);
+  check("a trial's values come first, the seed last", headings.startsWith("Job|system_prompt|seed|Mean"), headings);
+  await testCurves({ ...tools, text }, "#curves", groups, "eval_exact_match");
   await testScores({ ...tools, text }, study);
 
   await visit(`/compare?sweep=${sweep}`, "#study table");

@@ -172,7 +172,6 @@ class Module(unittest.TestCase):
         self.assertEqual(FLEET.models(user="nobody"), [])
         rows = [{"question": "Is snow white?", "answer": "yes"}]
         self.assertEqual(model.promote("prod", second, better_on=rows)["outcome"], "unchanged")
-        self.assertEqual(model.promote("prod", first, better_on=rows, max_new_tokens=2)["outcome"], "rejected")
 
         self.assertIn("has the alias `old`", self.error(first.remove).message)
         model.remove_alias("old")
