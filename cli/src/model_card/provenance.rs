@@ -1,4 +1,4 @@
-//! What made the versions of registered models, from the cards that they keep.
+//! Provenance of registered versions, from the cards that they keep.
 
 use std::collections::BTreeMap;
 

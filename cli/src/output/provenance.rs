@@ -1,4 +1,4 @@
-//! What made a model, as the lines of `job show` and `model show`.
+//! Provenance of a model, as the lines of `job show` and `model show`.
 
 use fleetune_shared::provenance::{
     BaseRevision, DIGEST_DIGITS_MIN, DataFileDigest, Provenance, RunProvenance,

@@ -8,10 +8,10 @@ use super::own_tools::OwnTools;
 use super::tools::CodeSource;
 use crate::Failure;
 
-/// What a recipe that names no tools has of earlier ones.
+/// Tools that a recipe inherits if it names none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InheritedTools {
-    /// Those of the weights that it starts from, if it only passes them on.
+    /// Tools of the initial weights, if the recipe only passes them on.
     pub(super) own: Option<OwnTools>,
     /// Their files, if the recipe has got them from the coordinator.
     pub(super) files: Vec<Input>,

@@ -79,7 +79,7 @@ fn parsed(config: &[u8]) -> LintBase {
         .unwrap_or_else(|why| LintBase::Unknown(why.to_string()))
 }
 
-/// Turns an error into the reason for which the base is unknown, since the adapter is shown anyway.
+/// Returns an unknown base with the error as its reason, since the adapter is shown anyway.
 fn or_unknown(found: Result<LintBase, Failure>) -> Result<LintBase, Failure> {
     match found {
         Err(Failure::Error(why)) => Ok(LintBase::Unknown(why.message)),

@@ -163,7 +163,7 @@ pub(crate) async fn source_of_version(
     Ok(fetch_result(&client, &own, &context.output).await?.into())
 }
 
-/// Returns those files with hashes of a version's prompts that the user may read, as a folder names them.
+/// Returns the files with hashes of a version's prompts that the user may read, as a folder names them.
 pub(crate) async fn prompts_of_version(
     client: &Client,
     version: &ModelVersion,

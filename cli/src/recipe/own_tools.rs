@@ -99,7 +99,7 @@ impl OwnTools {
         (!flags.is_empty()).then(|| flags.join(" "))
     }
 
-    /// Returns those of the weights with a `name` in `folder`. Weights that the fleet does not store are at `path`.
+    /// Returns the tools of the weights with a `name` in `folder`. Weights that the fleet does not store are at `path`.
     pub(crate) async fn find(
         context: &Context,
         folder: &Path,
@@ -120,7 +120,7 @@ impl OwnTools {
         Ok((has_schemas || keys.is_some()).then(|| Self::without_code(name.into(), keys)))
     }
 
-    /// Returns those of a job's weights.
+    /// Returns the tools of a job's weights.
     pub(crate) async fn of_job(
         client: &Client,
         weights: &JobWeights,
@@ -132,7 +132,7 @@ impl OwnTools {
         Ok(has_schemas.then(|| Self::without_code(format!("job {}", weights.job.id), None)))
     }
 
-    /// Returns those in the recipe of a job, or of the training that it has merged.
+    /// Returns the tools in the recipe of a job, or of the training that it has merged.
     async fn of_training(client: &Client, job: &JobView) -> Result<Option<Self>, Failure> {
         let merged = match job.kind() {
             JobKind::Merge => merged_training(client, job).await?,

@@ -148,7 +148,7 @@ fn stores_tools(stages: &[StageSpec], need: StageNeed) -> bool {
     })
 }
 
-/// Returns whether a gate names evaluations among the `stages`. That of a new alias needs none.
+/// Returns whether a gate names evaluations among the `stages`. The gate of a new alias needs none.
 fn has_its_tests(gate: &StageGate, stages: &[StageSpec]) -> bool {
     let evaluates = |index: u32| {
         let work = stages.get(index as usize).map(|stage| &stage.work);

@@ -30,7 +30,7 @@ const NO_SCORED_ANSWERS: &str = "no answer has a score, and a loss cannot be tes
 const BOTH_SCORE_ZERO: &str =
     "both versions score 0, so no loss could show; check the scorer, the tools and the token limit";
 
-/// What is known about the score that decides, besides the evaluations.
+/// Name and direction of the deciding score, as the trainings and the request state them.
 #[derive(Clone, Debug, Default)]
 pub struct Criterion {
     /// Score by which the candidate's training chose its weights.
@@ -40,7 +40,7 @@ pub struct Criterion {
 }
 
 impl Criterion {
-    /// Returns that of a candidate, which comes first, and an incumbent. The training of each may state the
+    /// Returns the criterion for a candidate, which comes first, and an incumbent. The training of each may state the
     /// direction of its own score, and the `goal` of a request overrules both if they agree.
     #[must_use]
     pub fn of(goal: Option<ScoreGoal>, versions: [&ModelVersion; 2]) -> Self {
@@ -342,7 +342,7 @@ mod tests {
         );
     }
 
-    /// Returns that of a request, a candidate and an incumbent with these directions of `wer`.
+    /// Returns the criterion for a request, a candidate and an incumbent with these directions of `wer`.
     fn stating(directions: [Option<SweepGoal>; 3]) -> Criterion {
         let goal = |direction| ScoreGoal { score: MainScore::of_training("wer"), direction };
         Criterion { main: None, goals: directions.map(|it| it.map(goal)) }

@@ -88,7 +88,7 @@ fn ancestors<'a>(state: &'a State, inputs: &'a [Input]) -> Vec<&'a ModelVersion>
     found
 }
 
-/// Returns the hashes of a version. One that 0.8.0 has registered keeps none, but its job may still have them.
+/// Returns the hashes of a version. A version from 0.8.0 keeps none, but its job may still have them.
 fn prompts_of(state: &State, version: &ModelVersion) -> Vec<PrivatePrompts> {
     if !version.prompts.is_empty() {
         return version.prompts.clone();

@@ -74,7 +74,7 @@ pub enum Stage {
     Registration {
         /// Its outcome.
         end: RegisterEnd,
-        /// What became of its aliases. The stage has failed unless the version has them all.
+        /// Outcome for each of the stage's aliases. The stage has failed unless the version has them all.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         promotions: Vec<Promotion>,
     },

@@ -39,9 +39,9 @@ pub struct PromptId(pub u64);
 /// Identities of a row's prompt. They are equal for most rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PromptIds {
-    /// That of the row with trimmed cells and without a list of classes, which splits compare and results store.
+    /// Id of the row with trimmed cells and without a list of classes, which splits compare and results store.
     pub trimmed: PromptId,
-    /// That of the row as its file has it, which results of the first edition store.
+    /// Id of the row as its file has it, which results of the first edition store.
     pub written: PromptId,
 }
 
@@ -120,7 +120,7 @@ impl PromptId {
         Self::of_hasher(hasher.update(&self.0.to_le_bytes()))
     }
 
-    /// Returns that of a prompt in plain text without the list of classes that begins it; `None` for other rows.
+    /// Returns the id of a prompt in plain text without the list of classes that begins it; `None` for other rows.
     pub(crate) fn unlisted(sample: &Sample) -> Option<Self> {
         match sample {
             Sample::Text { prompt, .. }

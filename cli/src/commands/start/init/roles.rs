@@ -43,7 +43,7 @@ impl<'a> Task<'a> {
         others.retain(|it| !it.is_among(&answer.columns) && !it.is_among(&templated));
         let (asked, asked_by) = prompt.unzip();
         let (asked, mut options) = (asked.unwrap_or_default(), options::columns(table));
-        // Beside an instruction, such a text can have settings.
+        // If the prompt is an instruction, a column named `options` may hold settings instead.
         if options.is_empty() && question.is_some_and(|it| !it.is_called(words::INSTRUCTIONS)) {
             options = table.those(options::is_text);
         }

@@ -270,7 +270,7 @@ impl Column {
             }
     }
 
-    /// Returns whether it has the name of a label, and numbers on a scale, such as a `sentiment` of 2.7.
+    /// Returns whether the column is named like a label and has numbers on a scale, such as a `sentiment` of 2.7.
     pub(super) fn has_scale(&self) -> bool {
         self.is_called(words::LABELS)
             && !self.is_called(words::ANSWERS)
