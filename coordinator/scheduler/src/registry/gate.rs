@@ -7,6 +7,7 @@
 use fleetune_analysis::Answers;
 use fleetune_analysis::contrast::{Contrast, PairedRows, SIGNIFICANCE};
 use fleetune_analysis::score::Score;
+use fleetune_shared::JobId;
 use fleetune_shared::conditions::Aspect;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::SweepGoal;
@@ -87,15 +88,7 @@ pub fn paired_test(
     [new, old]: [Tested<'_>; 2],
 ) -> GateTest {
     let found = paired_change(criterion, [new, old]).and_then(|it| require_power(demand, it));
-    GateTest {
-        data: new.job.evaluation.rows_name(),
-        demand,
-        passed: found.as_ref().is_ok_and(|change| meets(demand, change)),
-        candidate: new.job.job.id,
-        incumbent: old.job.job.id,
-        obstacle: found.as_ref().err().cloned(),
-        change: found.ok(),
-    }
+    judged(demand, new.job.evaluation.rows_name(), [new.job.job.id, old.job.job.id], found)
 }
 
 /// Compares the scores that two versions keep, for evaluations whose answers cannot be tested.
@@ -107,20 +100,24 @@ pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<
     if !new.is_measured_like(old, score) {
         return None;
     }
-    let demand = GateDemand::NotKnownWorse;
     let found = criterion.direction(score).map(|direction| {
         let (gain, rows) = (gain_of(direction, after - before), new.rows);
         ScoreChange { score: score.into(), direction, before, after, gain, rows, p_value: None }
     });
-    Some(GateTest {
-        data: new.rows_name.clone(),
-        demand,
-        passed: found.as_ref().is_ok_and(|change| meets(demand, change)),
-        candidate: new.evaluation,
-        incumbent: old.evaluation,
-        obstacle: found.as_ref().err().cloned(),
-        change: found.ok(),
-    })
+    let jobs = [new.evaluation, old.evaluation];
+    Some(judged(GateDemand::NotKnownWorse, new.rows_name.clone(), jobs, found))
+}
+
+/// Returns the test of a demand on the file `data`, for the change or the obstacle that was `found`.
+fn judged(
+    demand: GateDemand,
+    data: String,
+    [candidate, incumbent]: [JobId; 2],
+    found: Result<ScoreChange, String>,
+) -> GateTest {
+    let passed = found.as_ref().is_ok_and(|change| meets(demand, change));
+    let obstacle = found.as_ref().err().cloned();
+    GateTest { data, demand, passed, candidate, incumbent, obstacle, change: found.ok() }
 }
 
 /// Returns a change, unless the demand is `NoWorse` and the test could not have shown a loss.
