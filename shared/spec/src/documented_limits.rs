@@ -1,7 +1,5 @@
 //! Limits that users meet. The manual's page of limits must show each.
 
-pub use serde_saphyr::Budget as YamlBudget;
-
 pub use crate::expression::COMPILED_BYTES_MAX as REGEX_BYTES_MAX;
 pub use crate::expression::EXPANDED_CHARS_MAX as REGEX_CHARS_MAX;
 pub use crate::expression::STEPS_MAX as REGEX_STEPS_MAX;
@@ -31,3 +29,4 @@ pub use crate::recipe::validate::rewards::options::SOURCE_BYTES_MAX;
 pub use crate::recipe::validate::rewards::options::TIMEOUT_MAX;
 pub use crate::stored_responses::COORDINATOR_STORE_BYTES;
 pub use crate::stored_responses::SERVER_STORE_BYTES;
+pub use crate::yaml::budget as yaml_budget;

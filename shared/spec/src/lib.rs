@@ -48,6 +48,7 @@ pub mod secret_words;
 pub mod stored_responses;
 pub mod text;
 pub mod vision;
+pub mod yaml;
 
 pub use answers::{AnswerParts, RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use batch_change::BatchChange;

@@ -46,7 +46,7 @@ impl ModelMerge {
             let limit = RECIPE_BYTES_MAX / 1024;
             return fail(format!("{} KiB of text, expected at most {limit}", text.len() / 1024));
         }
-        let value: Value = serde_saphyr::from_str(text)
+        let value = fleetune_spec::yaml::parse(text)
             .map_err(|e| e.render_with_formatter(&YamlWording))
             .map_err(|why| ModelMergeError(format!("not readable as YAML: {why}")))?;
         if value.get("slices").is_some() {

@@ -22,7 +22,7 @@ pub fn has_unreadable_quantization(config: &str) -> bool {
 pub fn original_model_advice(card: &str) -> Option<String> {
     let (metadata, _) =
         card.trim_start_matches('\u{FEFF}').strip_prefix("---")?.split_once("\n---")?;
-    let metadata: Value = serde_saphyr::from_str(metadata).ok()?;
+    let metadata = crate::yaml::parse(metadata).ok()?;
     let name = match &metadata["base_model"] {
         Value::Array(names) if names.len() == 1 => names[0].as_str()?,
         name => name.as_str()?,

@@ -28,7 +28,7 @@ pub fn read_values(text: &str) -> Result<Value, RecipeError> {
     if begins_as_json(text) {
         serde_json::from_str(text).map_err(|e| RecipeError::Syntax(wording::json(&e)))
     } else {
-        serde_saphyr::from_str(text)
+        crate::yaml::parse(text)
             .map_err(|e| RecipeError::Syntax(e.render_with_formatter(&YamlWording)))
     }
 }
@@ -302,6 +302,7 @@ mod tests {
             ("r: 4\nr: 8", "the key `r` is set twice"),
             ("---\nr: 4", "begins a second document"),
             (&format!("r: {}{}", "[".repeat(64), "]".repeat(64)), "more than 64 levels"),
+            (&format!("r: [{}]", "1,".repeat(250_000)), "more than 250000 keys and values"),
             (&doubling, "with aliases expanded"),
             (&"#".repeat(1 << 20), "expected at most 1024 KiB"),
         ] {

@@ -19,7 +19,9 @@ pub(super) fn restore(
         return Ok(());
     }
     let whole = Part { value, path: &[], is_text };
-    serde_saphyr::with_deserializer_from_str(yaml, |from| whole.deserialize(from))
+    serde_saphyr::with_deserializer_from_str_with_options(yaml, crate::yaml::options(), |from| {
+        whole.deserialize(from)
+    })
 }
 
 fn has_text(value: &Value, path: &[&str], is_text: IsText<'_>) -> bool {

@@ -14,7 +14,7 @@ pub struct YamlWording;
 
 impl MessageFormatter for YamlWording {
     fn format_message<'a>(&self, error: &'a Error) -> Cow<'a, str> {
-        let Budget { max_depth, max_nodes, .. } = Budget::default();
+        let Budget { max_depth, max_nodes, .. } = crate::yaml::budget();
         match error {
             Error::AliasError { error, .. } => self.format_message(error),
             Error::DuplicateMappingKey { key, .. } => {

@@ -135,7 +135,7 @@ fn downloads() -> Table {
 }
 
 fn recipes() -> Table {
-    let yaml = spec::YamlBudget::default();
+    let yaml = spec::yaml_budget();
     let aliases = format!(
         "{}, in a file with {} or more aliases",
         count(yaml.alias_anchor_ratio_multiplier),
