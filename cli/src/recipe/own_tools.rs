@@ -27,6 +27,9 @@ use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, read_stored};
 use crate::output::sanitize_line;
 
+const NAME_TOOLS: &str = "name them with --tools or --environment-factory, or add --no-tools; a recipe or a stage \
+    sets `tools`, which may be `[]`";
+
 /// Tools of the training behind some weights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnTools {
@@ -78,10 +81,8 @@ impl OwnTools {
             ));
         }
         let trained = self.flags().map(|it| format!("; its training had {it}")).unwrap_or_default();
-        Err(Failure::new("refused", sanitize_line(&message)).hint(sanitize_line(&format!(
-            "name them with --tools or --environment-factory, or add --no-tools; a recipe or a stage \
-             sets `tools`, which may be `[]`{trained}"
-        ))))
+        Err(Failure::new("refused", sanitize_line(&message))
+            .hint(sanitize_line(&format!("{NAME_TOOLS}{trained}"))))
     }
 
     /// Returns the flags that name them, quoted for a shell, if their keys are known.
@@ -115,7 +116,7 @@ impl OwnTools {
             return Box::pin(Self::of_job(&client, &weights)).await;
         }
         let Some(path) = path else { return Ok(None) };
-        let has_schemas = or_note(context, name, has_schemas_at(path))?;
+        let has_schemas = has_schemas_at(path).map_err(|it| unknown_tools(name, it))?;
         let keys = Box::pin(recorded_keys(context, folder, name, path)).await?;
         Ok((has_schemas || keys.is_some()).then(|| Self::without_code(name.into(), keys)))
     }
@@ -222,25 +223,15 @@ async fn recorded_keys(
     if path.is_file() {
         return Ok(None);
     }
-    let recipe = or_note(context, name, recipe_of_adapter(context, folder, name, path).await)?;
+    let recipe = recipe_of_adapter(context, folder, name, path).await;
+    let recipe = recipe.map_err(|it| unknown_tools(name, it))?;
     Ok(recipe.map(|it| ToolKeys::of(&it)).filter(|it| matches!(it.settings(), Ok(Some(_)))))
 }
 
-/// Reports a record that cannot be read, since the weights may be usable without it.
-fn or_note<T: Default>(
-    context: &Context,
-    name: &str,
-    read: Result<T, Failure>,
-) -> Result<T, Failure> {
-    match read {
-        Err(Failure::Error(why)) => {
-            let text =
-                format!("cannot tell whether {name} was trained with tools: {}", why.message);
-            context.output.note(&sanitize_line(&text));
-            Ok(T::default())
-        }
-        other => other,
-    }
+/// Returns the refusal of weights whose record cannot be read, and may name tools.
+fn unknown_tools(name: &str, unread: Failure) -> Failure {
+    let doubt = |why: &str| format!("cannot tell whether {name} was trained with tools: {why}");
+    unread.reworded(|why| sanitize_line(&doubt(why))).hint(NAME_TOOLS)
 }
 
 /// Returns whether a folder or a GGUF file has saved the schemas of tools.

@@ -108,6 +108,10 @@ fn a_local_evaluation_has_the_tools_of_its_flags_or_its_recipe() {
     }
     lab.run("generate bare --base model fig", 1, UNNAMED);
     lab.run("generate bare --base model fig --no-tools --max-new-tokens 2", 0, "");
+    // A damaged card may be the only record of the tools.
+    fs::remove_file(lab.0.folder().join("bare/prompt_format.json")).unwrap();
+    lab.write("bare/.fleetune-card.json", "{");
+    lab.run("generate bare --base model fig", 1, "cannot tell whether bare was trained with tools");
     lab.run("train rl/later.yaml --out later --device cpu --set tools=[]", 0, "");
     lab.run("generate later fig --max-new-tokens 2", 0, "");
     lab.run("train rl/r.yaml --out out --device cpu --resume latest", 0, "");
