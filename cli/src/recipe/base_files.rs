@@ -120,8 +120,10 @@ fn as_artifact(files: Vec<ArtifactFile>) -> Artifact {
 
 /// Returns the GGUF file among a model's files, if it is one. Of several parts it is the first.
 pub(super) fn gguf(files: &[ArtifactFile]) -> Option<&ArtifactFile> {
-    let is_gguf = |file: &&ArtifactFile| file.name.as_str().to_lowercase().ends_with(".gguf");
-    files.iter().filter(is_gguf).min_by_key(|file| &file.name)
+    files
+        .iter()
+        .filter(|file| fleetune_shared::hub_name::is_gguf(file.name.as_str()))
+        .min_by_key(|file| &file.name)
 }
 
 /// Returns the path of the model whose files are in `folder`.

@@ -7,6 +7,7 @@ use std::path::Path;
 use fleetune_hub::ModelFiles;
 use fleetune_proto::Client;
 use fleetune_shared::ArtifactFile;
+use fleetune_shared::hub_name::is_gguf;
 use fleetune_shared::limits::MODEL_CONFIG_BYTES_MAX;
 use fleetune_shared::model_spec::CONFIG;
 use fleetune_shared::peft::LintBase;
@@ -51,7 +52,7 @@ pub(crate) async fn lint_base_of_files(
 
 /// Returns the model at `path` as a base.
 pub(super) fn lint_base_at(path: &Path) -> Result<LintBase, Failure> {
-    if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("gguf")) {
+    if is_gguf(&path.to_string_lossy()) {
         return Ok(LintBase::Gguf);
     }
     let (config, mut bytes) = (path.join(CONFIG), Vec::new());

@@ -8,8 +8,8 @@ use fleetune_data::chat::tokenizer::prompt_file::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
-use fleetune_shared::result_files::{TRAINED_PROMPTS_FILE, trained_prompts_file};
+use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails, number_prompt_files};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{ArtifactFile, ArtifactKind, FileName, JobId, JobRef};
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
@@ -171,9 +171,7 @@ pub(crate) async fn prompts_of_version(
     let mut files = Vec::from_iter(trained_prompts_of(client, version.origin.job).await?);
     files.extend(version.prompts.iter().map(|it| it.file.clone()));
     files.dedup_by_key(|file| file.blob);
-    for (index, file) in files.iter_mut().enumerate() {
-        file.name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
-    }
+    number_prompt_files(&mut files);
     Ok(files)
 }
 

@@ -248,10 +248,8 @@ async fn has_stored_schemas(client: &Client, files: &[ArtifactFile]) -> Result<b
     let Some(file) = files.iter().find(|it| it.name.as_str() == PROMPTING) else {
         return Ok(false);
     };
-    let saved = serde_json::from_slice::<Value>(&read_stored(client, file).await?)
-        .and_then(|saved| SavedPrompting::of_json(saved, false))
-        .map_err(|why| Failure::new("input", format!("{PROMPTING}: {why}")))?;
-    Ok(!saved.tool_schemas().is_empty())
+    SavedPrompting::has_tool_schemas(&read_stored(client, file).await?)
+        .map_err(|why| Failure::new("input", format!("{PROMPTING}: {why}")))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use fleetune_proto::client::registry::Models;
 use fleetune_scheduler::state::jobs::defaults::storage_after_merge;
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::recipe::{FourBit, FourBitType, Quantization, RecipeKeys};
-use fleetune_shared::registry::is_tensor_file;
+use fleetune_shared::registry::tensors_of_role;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{InputRole, MergeOnto, Recipe};
 
@@ -113,9 +113,8 @@ impl TrainedBase {
 
     /// Returns the trained base of the registered adapter that a job has merged; the default if there is none.
     async fn of_merged_version(client: &Client, merge: &JobView) -> Result<Self, Failure> {
-        let adapter = merge.inputs.iter().filter(|input| input.role == InputRole::Adapter);
-        let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));
-        let found = Models(client).with_files(tensors.map(|it| it.file.blob).collect()).await?;
+        let tensors = tensors_of_role(&merge.inputs, InputRole::Adapter);
+        let found = Models(client).with_files(tensors).await?;
         let how = found.and_then(|it| it.version.weights.quantization);
         Ok(Self {
             storage: how.map(|how| storage_after_merge(how, &merge.model)),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::registry::is_tensor_file;
+use fleetune_shared::registry::tensors_of_role;
 use fleetune_shared::result_filter::ResultKind;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary, JobView};
 use fleetune_shared::{Artifact, InputRole, JobId};
@@ -185,9 +185,7 @@ fn is_made_from(
     if let Some(training) = readable(job.spec.merged_from()) {
         return passes(training);
     }
-    let adapter = job.spec.inputs().iter().filter(|input| input.role == InputRole::Adapter);
-    let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));
-    let tensors = Vec::from_iter(tensors.map(|input| input.file.blob));
+    let tensors = tensors_of_role(job.spec.inputs(), InputRole::Adapter);
     let version = Registry::of(state).with_files(&tensors).map(|(_, version)| version);
     if let Some(training) = readable(version.and_then(|it| it.origin.job)) {
         return passes(training);

@@ -83,10 +83,8 @@ async fn has_tools(
     }
     let format = version.weights.own_files().iter().find(|it| it.name.as_str() == PROMPTING);
     let Some(file) = format else { return Ok(false) };
-    let saved = serde_json::from_slice::<Value>(&model_card::read(coordinator, file).await?)
-        .and_then(|saved| SavedPrompting::of_json(saved, false))
-        .map_err(|why| Error::Invalid(format!("{PROMPTING}: {why}")))?;
-    Ok(!saved.tool_schemas().is_empty())
+    SavedPrompting::has_tool_schemas(&model_card::read(coordinator, file).await?)
+        .map_err(|why| Error::Invalid(format!("{PROMPTING}: {why}")))
 }
 
 /// Returns whether the training that decides how a result is evaluated has scorers.

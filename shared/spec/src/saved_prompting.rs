@@ -50,6 +50,15 @@ impl SavedPrompting {
         self.tools.as_deref().unwrap_or_default()
     }
 
+    /// Returns whether the content of a file has [`Self::tool_schemas`].
+    ///
+    /// # Errors
+    /// If it is not JSON, or as [`Self::of_json`].
+    pub fn has_tool_schemas(file: &[u8]) -> serde_json::Result<bool> {
+        let saved = Self::of_json(serde_json::from_slice(file)?, false)?;
+        Ok(!saved.tool_schemas().is_empty())
+    }
+
     /// Adds the keys that the file of an earlier release lacks. Returns whether it lacked any.
     pub fn complete(saved: &mut Value, has_hashes: bool) -> bool {
         if saved["style"] != "chat" || saved.get(PLAIN).is_some() {

@@ -1,11 +1,12 @@
 //! Files of a version, with all that a server or a job needs to know about them.
 
+use fleetune_spec::result_files::trained_prompts_file;
 use fleetune_spec::vision::Vision;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::Quantization;
 use crate::{
-    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, ModelSpec,
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, ModelSpec,
 };
 
 /// Content of a version's `trained_prompts.hashes`: the mark that prompts are missing, and one stage whose
@@ -22,6 +23,20 @@ pub const WITHHELD_PROMPTS: &[u8] = b"flprompt\x01\
 #[must_use]
 pub fn is_tensor_file(name: &str) -> bool {
     matches!(name.rsplit('.').next(), Some("safetensors" | "gguf"))
+}
+
+/// Returns the hashes of the files with tensors among the `inputs` of a `role`.
+#[must_use]
+pub fn tensors_of_role(inputs: &[Input], role: InputRole) -> Vec<BlobHash> {
+    let files = inputs.iter().filter(|input| input.role == role).map(|input| &input.file);
+    files.filter(|file| is_tensor_file(file.name.as_str())).map(|file| file.blob).collect()
+}
+
+/// Gives files with hashes of prompts the names that they have in one folder.
+pub fn number_prompt_files(files: &mut [ArtifactFile]) {
+    for (index, file) in files.iter_mut().enumerate() {
+        file.name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
+    }
 }
 
 pub(super) fn is_of_weights(input: &Input) -> bool {

@@ -21,7 +21,10 @@ pub use crate::promotion::{
     GATE_TESTS_MAX, GateDecision, GateDemand, GateJobs, GateTest, Promotion, PromotionOutcome,
     ScoreChange, ScoreGoal, better_end,
 };
-pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
+pub use files::{
+    ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file, number_prompt_files,
+    tensors_of_role,
+};
 pub use origin_evaluation::as_test_of_origin;
 pub use reference::{ModelRef, VersionChoice, VersionId, names_stored_weights, weight_names};
 pub use requests::{

@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use fleetune_shared::registry::{ModelFileSet, ModelVersion, PrivatePrompts, is_tensor_file};
-use fleetune_shared::result_files::{TRAINED_PROMPTS_FILE, trained_prompts_file};
-use fleetune_shared::{Artifact, ArtifactFile, FileName, Input, InputRole};
+use fleetune_shared::registry::{
+    ModelFileSet, ModelVersion, PrivatePrompts, number_prompt_files, tensors_of_role,
+};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::{Artifact, ArtifactFile, Input, InputRole};
 
 use crate::state::registry::Registry;
 use crate::state::{Job, Phase, State};
@@ -55,10 +57,8 @@ pub fn inputs_with_prompts(
     if files.is_empty() {
         files.push(withheld);
     }
-    for (index, file) in files.into_iter().enumerate() {
-        let name = FileName::try_from(trained_prompts_file(index)).expect("the name is valid");
-        inputs.push(Input { role, file: ArtifactFile { name, ..file } });
-    }
+    number_prompt_files(&mut files);
+    inputs.extend(files.into_iter().map(|file| Input { role, file }));
     Some(inputs)
 }
 
@@ -69,9 +69,7 @@ fn ancestors<'a>(state: &'a State, inputs: &'a [Input]) -> Vec<&'a ModelVersion>
     let mut waiting = VecDeque::from([inputs]);
     while let Some(inputs) = waiting.pop_front() {
         for role in [InputRole::Adapter, InputRole::Model] {
-            let files = inputs.iter().filter(|it| it.role == role).map(|it| &it.file);
-            let tensors = files.filter(|it| is_tensor_file(it.name.as_str()));
-            let tensors = Vec::from_iter(tensors.map(|it| it.blob));
+            let tensors = tensors_of_role(inputs, role);
             if tensors.is_empty() || !seen.insert(tensors.clone()) {
                 continue;
             }

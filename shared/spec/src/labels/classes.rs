@@ -4,7 +4,14 @@ use std::collections::BTreeMap;
 
 use super::label::Label;
 
-const SENTENCE_ENDS: [char; 6] = ['.', '!', '?', '。', '！', '？'];
+/// Marks that end a sentence, and no name of a class or a column.
+pub const SENTENCE_ENDS: [char; 6] = ['.', '!', '?', '。', '！', '？'];
+
+/// Returns whether a text is a number with a fraction, which is a score and not a class.
+#[must_use]
+pub fn is_fraction(text: &str) -> bool {
+    text.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0)
+}
 
 /// Collector of answers, which tells whether they are the labels of classes.
 #[derive(Clone, Debug, Default)]

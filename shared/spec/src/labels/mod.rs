@@ -9,7 +9,7 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-pub use classes::Classes;
+pub use classes::{Classes, SENTENCE_ENDS, is_fraction};
 pub use label::{Label, Naming};
 pub use list::ClassList;
 pub use set::{LabelSet, SetFilter};

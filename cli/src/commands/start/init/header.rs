@@ -1,10 +1,11 @@
 //! Evidence that a table has no header, so that its first row was read as the names of its columns.
 
+use fleetune_shared::labels::SENTENCE_ENDS;
+
 use super::answer::{Answer, Kind};
 use super::table::{Column, SENTENCE_WORDS_MIN, Table, text_of};
 use super::words;
 
-const SENTENCE_ENDS: [char; 6] = ['.', '?', '!', '。', '？', '！'];
 const REMEDY: &str = "if the table has no header, its first row is lost; to keep it, add a first \
     line that names the columns, such as `input` for the prompt and `output` for the answer";
 

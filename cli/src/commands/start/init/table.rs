@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::parse_literal;
-use fleetune_shared::labels::{Classes, Label};
+use fleetune_shared::labels::{Classes, Label, is_fraction};
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
@@ -369,10 +369,6 @@ pub(super) fn text_of(cell: &Value) -> Cow<'_, str> {
         Value::String(text) => text.trim().into(),
         other => other.to_string().into(),
     }
-}
-
-fn is_fraction(text: &str) -> bool {
-    text.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0)
 }
 
 fn is_phrase(text: &str) -> bool {

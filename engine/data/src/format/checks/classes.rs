@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_spec::labels::Classes;
+use fleetune_spec::labels::{Classes, is_fraction};
 use serde_json::{Map, Value};
 
 use super::splits::is_named_for_splits;
@@ -57,7 +57,6 @@ impl ClassColumn {
                 "`dataset_columns: {{label: \"{name}\"}}` and `completion_template: \"{{{{ label }}}}\"`"
             ),
         };
-        let is_fraction = |text: &str| text.parse::<f64>().is_ok_and(|it| it.fract().abs() > 0.0);
         let kind = if self.values.iter().any(|it| is_fraction(it)) { "scores" } else { "classes" };
         (recur || (has(true) && has(false))).then(|| {
             format!(
