@@ -43,6 +43,8 @@ assert open(f"{prod_adapter}/adapter_model.safetensors", "rb").read() == open("p
 assert further.show()["recipe"]["init_adapter"] == "model:captain@1" and os.path.isfile(f"{prod_base}/config.json")
 assert set(ranked["model"]) == {"model:captain@1", "model:captain@2", f"job:{further.id}"} and ranked["eval_loss"].count() == 3, ranked
 assert any("lora_B" in name and weights.abs().max() > 0 for name, weights in model.named_parameters())
+promotion = captain.promote("prod", fleet.register(further, "captain"), better_on=[{"question": "Is snow white?", "answer": "yes"}], max_new_tokens=2)
+assert promotion["outcome"] == "rejected" and captain.version("prod") == first, promotion
 """
 
 
