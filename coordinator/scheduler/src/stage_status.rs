@@ -37,7 +37,7 @@ fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&
     let is_stopping = job.is_some_and(Job::is_stopping);
     let mut status =
         Status::of_stage(view.phase, stage.phase, job.and_then(Job::ending), is_stopping);
-    // Its work is gone, and no later stage shows that it had succeeded. It need not have failed.
+    // Its work is gone. A pipeline that ended before 0.9.0 has no record of whether it had failed.
     let is_removed = job.is_none() && (stage.job.is_some() || stage.sweep.is_some());
     if is_removed && stage.phase == StagePhase::Failed {
         status.word = "removed".into();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::state::Command;
+use fleetune_scheduler::pipeline;
 use fleetune_shared::{PipelinePhase, PipelineView};
 
 use super::caller::Caller;
@@ -18,7 +18,7 @@ pub(crate) async fn cancel(
 ) -> Result<PipelineView, Error> {
     require_own(coordinator, caller, &name, "cancel it").await?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
-    let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
+    let command = coordinator.state(|state| pipeline::ending(state, &name, phase, now_ms));
     once::propose(coordinator, caller, command).await?;
     views::read(coordinator, caller, move |views| views.pipeline(&name)).await?
 }

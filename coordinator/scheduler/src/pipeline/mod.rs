@@ -56,13 +56,26 @@ pub fn steps(state: &State, now_ms: u64) -> Vec<Step> {
     all
 }
 
+/// Returns the command that ends the pipeline `name` in a `phase`.
+#[must_use]
+pub fn ending(state: &State, name: &str, phase: PipelinePhase, now_ms: u64) -> Command {
+    let stages = state.pipeline(name).map_or(&[][..], |it| &it.stages);
+    let succeeded = (0..).zip(stages).filter(|(_, stage)| has_succeeded(outcome(state, stage).0));
+    let succeeded = succeeded.map(|(index, _)| index).collect();
+    Command::EndPipeline { pipeline: name.to_owned(), phase, succeeded, now_ms }
+}
+
+fn has_succeeded(phase: StagePhase) -> bool {
+    matches!(phase, StagePhase::Succeeded | StagePhase::Reused)
+}
+
 fn has_failed(phase: StagePhase) -> bool {
     matches!(phase, StagePhase::Failed | StagePhase::Skipped)
 }
 
 fn steps_of(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Step> {
     let name = &pipeline.spec.name;
-    let end = |phase| vec![vec![Command::EndPipeline { pipeline: name.clone(), phase, now_ms }]];
+    let end = |phase| vec![vec![ending(state, name, phase, now_ms)]];
     let phases = Vec::from_iter(pipeline.stages.iter().map(|stage| outcome(state, stage).0));
     let shown = state.shown_working_stages(pipeline);
     let has_phase = |phase: StagePhase| shown.iter().any(|index| phases[*index] == phase);
@@ -97,13 +110,11 @@ fn begin(
 ) -> Option<Step> {
     let needs = pipeline.spec.stages[index].needs.iter();
     let needs = Vec::from_iter(needs.flat_map(|it| state.stages_for(pipeline, it.stage as usize)));
-    let has_succeeded =
-        |need: &usize| matches!(phases[*need], StagePhase::Succeeded | StagePhase::Reused);
     let start = if let Some(failed) = needs.iter().find(|need| has_failed(phases[**need])) {
         let failed = &pipeline.spec.stages[*failed].name;
         let message = format!("it needs `{failed}`, which did not succeed");
         StartMode::Plain(StageStart::Skip { message })
-    } else if !needs.iter().all(has_succeeded) {
+    } else if !needs.iter().all(|need| has_succeeded(phases[*need])) {
         return None;
     } else if let Some(tests) = state.tests_at(pipeline, index) {
         let added = tests_of_trials::next_tests(state, pipeline, index, tests);

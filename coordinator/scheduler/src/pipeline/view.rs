@@ -1,9 +1,7 @@
 //! The view of a pipeline.
 
 use fleetune_shared::view_query::GroupKind;
-use fleetune_shared::{
-    JobId, PipelinePhase, PipelineView, StagePhase, StageSpec, StageView, StageWork,
-};
+use fleetune_shared::{JobId, PipelineView, StagePhase, StageView, StageWork};
 
 use super::outcome::outcome;
 use super::registration;
@@ -46,30 +44,6 @@ fn shown_outcome(
     (phase, job, (!remarks.is_empty()).then(|| remarks.join("; ")))
 }
 
-/// Returns whether a stage has succeeded, although its `job` or its sweep may no longer show that.
-fn had_succeeded(state: &State, pipeline: &Pipeline, index: usize, job: Option<JobId>) -> bool {
-    match pipeline.phase {
-        PipelinePhase::Succeeded => return true,
-        PipelinePhase::Running => return false,
-        _ => {}
-    }
-    let stage = &pipeline.stages[index];
-    if let Some(job) = job.and_then(|id| state.job(id)) {
-        return !job.has_result() && job.ending().is_some_and(|it| it.is_success());
-    }
-    if job.is_none() && state.sweep_of_stage(pipeline, stage).is_some() {
-        return false;
-    }
-    // A stage begins only after those that it needs have succeeded, and a registration after all.
-    let has_used_it = |(spec, later): (&StageSpec, &Stage)| {
-        let mut needs =
-            spec.needs.iter().flat_map(|need| state.stages_for(pipeline, need.stage as usize));
-        matches!(later, Stage::Job { .. } | Stage::Sweep { .. }) && needs.any(|it| it == index)
-    };
-    pipeline.register_end().is_some()
-        || pipeline.spec.stages.iter().zip(&pipeline.stages).any(has_used_it)
-}
-
 /// Returns the view of a pipeline.
 #[must_use]
 pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
@@ -85,7 +59,7 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         };
         // A later removal of its result does not undo the success of a stage.
         if let Stage::Job { reused, .. } | Stage::Sweep { reused, .. } = stage
-            && had_succeeded(state, pipeline, index, job)
+            && pipeline.had_succeeded_at(index)
         {
             phase = if *reused { StagePhase::Reused } else { StagePhase::Succeeded };
         }

@@ -27,6 +27,9 @@ pub struct Pipeline {
     pub ended_ms: Option<u64>,
     /// State of each stage.
     pub stages: Vec<Stage>,
+    /// Indices of the stages that had succeeded at the end. Their jobs may be removed later.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub succeeded: Vec<u32>,
     /// Tags and note with which each new job of a stage begins.
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]
     pub annotation: Annotation,
@@ -37,6 +40,11 @@ impl Pipeline {
     pub(crate) fn register_end(&self) -> Option<&RegisterEnd> {
         let Stage::Registration { end, .. } = self.stages.last()? else { return None };
         Some(end)
+    }
+
+    /// Returns whether the pipeline has ended after the success of the stage with this index.
+    pub(crate) fn had_succeeded_at(&self, index: usize) -> bool {
+        self.phase == PipelinePhase::Succeeded || self.succeeded.contains(&(index as u32))
     }
 
     /// Returns what became of the aliases of that stage.
@@ -153,6 +161,7 @@ impl State {
             phase: PipelinePhase::Running,
             submitted_ms: now_ms,
             ended_ms: None,
+            succeeded: Vec::new(),
             annotation,
         };
         self.pipelines.insert(name.clone(), pipeline.into());
@@ -220,6 +229,7 @@ impl State {
         &mut self,
         name: &str,
         phase: PipelinePhase,
+        succeeded: Vec<u32>,
         now_ms: u64,
     ) -> Outcome {
         let stages = self.running_pipeline(name)?.stages.clone();
@@ -242,6 +252,7 @@ impl State {
         }
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             (pipeline.phase, pipeline.ended_ms) = (phase, Some(now_ms));
+            pipeline.succeeded = succeeded;
         }
         self.stopped_groups.pipelines.remove(name);
         self.index_pipeline(name);

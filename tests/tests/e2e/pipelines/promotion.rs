@@ -222,3 +222,18 @@ fn http_and_the_command_line_have_the_same_default_limit() {
         );
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_stage_of_a_cancelled_pipeline_keeps_its_success_without_its_job() {
+    let lab = lab_with("name: p\nstages: {short: {recipe: short.yaml}, long: {recipe: long.yaml}}");
+    lab.recipe("short", &json!({}));
+    lab.recipe("long", &json!({"max_steps": 1_000_000, "init_adapter": "job:short"}));
+    lab.run("pipeline p.yaml", 0, "");
+    let phase = |name| super::stage(&lab.json("pipeline show p"), name)["phase"].clone();
+    wait_until("the short stage", || phase("short") == "succeeded");
+    lab.run("pipeline cancel p", 0, "");
+    let job = super::stage(&lab.json("pipeline show p"), "short")["job"].clone();
+    lab.run(&format!("job remove {job} --yes"), 0, "");
+    assert_eq!([phase("short"), phase("long")], ["succeeded", "failed"]);
+}

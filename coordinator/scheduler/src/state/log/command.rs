@@ -305,6 +305,9 @@ pub enum Command {
         pipeline: String,
         /// Final phase.
         phase: PipelinePhase,
+        /// Indices of the stages that have succeeded.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        succeeded: Vec<u32>,
         /// Time of the command.
         now_ms: u64,
     },

@@ -164,8 +164,8 @@ impl State {
             Command::BeginStage { pipeline, stage, start, now_ms } => {
                 self.begin_stage(&pipeline, stage, start, refusal, now_ms)
             }
-            Command::EndPipeline { pipeline, phase, now_ms } => {
-                self.end_pipeline(&pipeline, phase, now_ms)
+            Command::EndPipeline { pipeline, phase, succeeded, now_ms } => {
+                self.end_pipeline(&pipeline, phase, succeeded, now_ms)
             }
             Command::Limit { change } => self.change_limits(&change),
             Command::Clock { .. } => done(vec![Effect::Replan]),

@@ -7,7 +7,7 @@ use fleetune_scheduler::sweep::control::{
 };
 use fleetune_scheduler::sweep::extension::add_values;
 use fleetune_scheduler::sweep::stopped::replacing;
-use fleetune_scheduler::{admit, sweep};
+use fleetune_scheduler::{admit, pipeline, sweep};
 use fleetune_shared::registry::ModelRef;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
@@ -211,7 +211,7 @@ impl Lab {
                 Command::ChangeSweep { sweep: name, change: SweepChange::Cancel, now_ms }
             }
             GroupKind::Pipeline => {
-                Command::EndPipeline { pipeline: name, phase: PipelinePhase::Cancelled, now_ms }
+                pipeline::ending(self.state(), &name, PipelinePhase::Cancelled, now_ms)
             }
         })
     }

@@ -132,8 +132,13 @@ fn a_pipeline_keeps_the_versions_of_stages_that_wait() {
         let spec = Box::new(PipelineSpec { name: "p".into(), user: "bob".into(), stages });
         let (mut fleet, request, now_ms) = (two_versions(), RequestId("p".into()), 1_000);
         fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
-        let (pipeline, phase) = ("p".into(), PipelinePhase::Cancelled);
-        assert_kept_until(fleet, "pipeline", Command::EndPipeline { pipeline, phase, now_ms });
+        let end = fleetune_scheduler::pipeline::ending(
+            &fleet.state,
+            "p",
+            PipelinePhase::Cancelled,
+            now_ms,
+        );
+        assert_kept_until(fleet, "pipeline", end);
     }
 }
 
