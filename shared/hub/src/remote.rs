@@ -340,7 +340,8 @@ impl Remote {
         if let Some(reason) = reason_of(response, self.access.token.as_deref()) {
             error.message = format!("{}; it says: {reason}", error.message);
         }
-        let transient = pause_of(response).map_or(Transient::Fault, Transient::Limited);
+        let transient =
+            asked_pause(response.headers()).map_or(Transient::Fault, Transient::Limited);
         Failed { transient: (error.kind == HubErrorKind::Busy).then_some(transient), error }
     }
 }
@@ -357,11 +358,6 @@ fn reason_of(response: &Response, token: Option<&str>) -> Option<String> {
         line = line.replace(token, "…");
     }
     Some(abridged(line.trim(), REASON_CHARS_MAX)).filter(|it| !it.is_empty())
-}
-
-/// Returns the pause that an answer of 429 asks for.
-fn pause_of(response: &Response) -> Option<Duration> {
-    asked_pause(response.headers()).filter(|_| response.status() == 429)
 }
 
 /// Repeats a request while it fails for a passing reason.

@@ -22,7 +22,7 @@ pub(crate) enum Transient {
     NoConnection,
     /// An error of the server, a time-out, a cut connection or damaged bytes.
     Fault,
-    /// Too many requests; the hub names the time to wait.
+    /// The hub names the time to wait.
     Limited(Duration),
 }
 
@@ -50,12 +50,15 @@ pub(crate) fn pause(transient: Transient, failures: u32, policy: RetryPolicy) ->
     }
 }
 
-/// Returns the pause of the headers `Retry-After: 10` or `RateLimit: "api";r=0;t=10`.
+/// Returns the pause of the headers `Retry-After: 10` or `RateLimit: "api";r=0;t=10`. The latter comes with every
+/// answer, and its `t` is the rest of a window, which matters only if no request remains.
 pub(crate) fn asked_pause(headers: &HeaderMap) -> Option<Duration> {
     retry_after(headers, SystemTime::now()).or_else(|| {
         let limit = headers.get("ratelimit")?.to_str().ok()?;
-        let reset = limit.split(';').find_map(|it| it.trim().strip_prefix("t="))?;
-        reset.trim().parse().ok().map(Duration::from_secs)
+        let number = |key: &str| {
+            limit.split(';').find_map(|it| it.trim().strip_prefix(key))?.trim().parse::<u64>().ok()
+        };
+        number("t=").filter(|_| number("r=") == Some(0)).map(Duration::from_secs)
     })
 }
 
@@ -81,6 +84,8 @@ mod tests {
         assert_eq!(pauses_ms(asked(60), RetryPolicy::Short), []);
         assert_eq!(pauses_ms(asked(86_400), RetryPolicy::Full), []);
         let mut headers = HeaderMap::new();
+        assert_eq!(asked_pause(&headers), None);
+        headers.insert("ratelimit", "\"api\";r=480;t=280".parse().unwrap());
         assert_eq!(asked_pause(&headers), None);
         headers.insert("ratelimit", "\"api\";r=0;t=55".parse().unwrap());
         assert_eq!(asked_pause(&headers), Some(Duration::from_secs(55)));
