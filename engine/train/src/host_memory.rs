@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
 use std::{env, fs, io};
 
+use fleetune_estimate::host::PROCESS_BYTES;
 use fleetune_shared::ByteSize;
 use fleetune_system::boot_id;
 use fleetune_system::memory::{available_memory, memory_limit};
@@ -51,12 +52,13 @@ pub fn declared() -> io::Result<Option<ByteSize>> {
 }
 
 /// Returns the memory that can be locked now without swapping, so that `headroom` of the machine stays
-/// available; `None` if that is unknown. A limit is already a share, so it loses nothing.
+/// available; `None` if that is unknown. A limit is already a share, so it loses only the part of `headroom`
+/// that is for this process.
 pub(crate) fn available(headroom: ByteSize) -> Result<Option<ByteSize>> {
     let declared =
         declared().map_err(|error| EngineError::machine(format!("{VARIABLE}: {error}")))?;
     let spare = available_memory().map(|bytes| ByteSize(bytes.saturating_sub(headroom.0)));
-    Ok(lockable(declared, total(), spare))
+    Ok(lockable(declared, total(), spare, ByteSize(headroom.0.min(PROCESS_BYTES))))
 }
 
 /// Returns whether a control group or Slurm limits this process. [`available`] does not know how much of
@@ -75,11 +77,13 @@ fn lockable(
     declared: Option<ByteSize>,
     total: Option<ByteSize>,
     unused: Option<ByteSize>,
+    process: ByteSize,
 ) -> Option<ByteSize> {
     if overrules(declared, total) {
         return declared;
     }
-    [declared, total, unused].into_iter().flatten().min()
+    let beside_process = total.map(|it| ByteSize(it.0.saturating_sub(process.0)));
+    [declared, beside_process, unused].into_iter().flatten().min()
 }
 
 /// Returns the bytes that Slurm has allocated on this node, from the output variables of sbatch(1).
@@ -105,9 +109,17 @@ mod tests {
     #[test]
     fn an_offered_part_does_not_hide_the_memory_in_use() {
         let of = |declared: Option<u64>| {
-            lockable(declared.map(ByteSize), Some(ByteSize(32)), Some(ByteSize(10))).unwrap().0
+            lockable(declared.map(ByteSize), Some(ByteSize(32)), Some(ByteSize(10)), ByteSize(1))
+                .unwrap()
+                .0
         };
         assert_eq!([None, Some(4), Some(24), Some(64)].map(of), [10, 4, 10, 64]);
+    }
+
+    #[test]
+    fn a_limit_keeps_room_for_the_process() {
+        let found = lockable(None, Some(ByteSize(8)), Some(ByteSize(100)), ByteSize(1));
+        assert_eq!(found, Some(ByteSize(7)));
     }
 
     #[test]

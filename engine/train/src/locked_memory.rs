@@ -2,6 +2,7 @@
 
 use fleetune_compute::gpu::driver::is_refused_lock;
 use fleetune_estimate::HostMemory;
+use fleetune_estimate::host::PROCESS_BYTES;
 use fleetune_shared::ByteSize;
 use fleetune_system::memory::available_memory;
 
@@ -52,7 +53,10 @@ pub(crate) fn lack_of_host_memory(host: &HostMemory) -> Result<Option<String>> {
             Ok(Some(declared)) if declared == found => {
                 (String::new(), format!("raise {}", host_memory::VARIABLE))
             }
-            _ if host_memory::total() == Some(found) => (String::new(), FREE_MEMORY.to_owned()),
+            _ if host_memory::total().is_some_and(|it| it.0 <= found.0 + PROCESS_BYTES) => (
+                format!(" beside the {} for its process", ByteSize(PROCESS_BYTES)),
+                FREE_MEMORY.to_owned(),
+            ),
             _ => (
                 format!(" beside the {headroom} for its process and the machine's owner"),
                 FREE_MEMORY.to_owned(),

@@ -13,7 +13,7 @@ use fleetune_shared::ByteSize;
 use serde::Serialize;
 
 /// Memory of the trainer's process, beside what it locks.
-const PROCESS_BYTES: u64 = 1 << 30;
+pub const PROCESS_BYTES: u64 = 1 << 30;
 /// Least memory of a machine that placement counts for a run that locks any.
 pub const HOST_BYTES_MIN: u64 = PROCESS_BYTES + RESERVE_BYTES;
 /// Reserve of a run that streams blocks, which may take most of a machine, and of other runs that lock.

@@ -21,14 +21,19 @@ pub(crate) fn least(
 ) -> Option<MemoryLimit> {
     let memberships = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     // Version 1 has a hierarchy for each list of controllers, version 2 one with an empty list.
-    let (top, group, file) = match group_of(&memberships, "memory") {
-        Some(group) => (groups.join("memory"), group, "memory.limit_in_bytes"),
-        None => (groups.to_owned(), group_of(&memberships, "").unwrap_or_default(), "memory.max"),
+    // Beyond `memory.high`, Linux throttles a process until it frees memory, and locked memory is never freed.
+    let (top, group, files) = match group_of(&memberships, "memory") {
+        Some(group) => (groups.join("memory"), group, &["memory.limit_in_bytes"][..]),
+        None => {
+            let group = group_of(&memberships, "").unwrap_or_default();
+            (groups.to_owned(), group, &["memory.max", "memory.high"][..])
+        }
     };
     // A group without a limit has the value `max`, or in version 1 nearly 2^63.
     let limit = |group: &Path| {
         let folder = top.join(group);
-        let bytes = read(&folder.join(file))?.trim().parse().ok()?;
+        let limits = files.iter().filter_map(|file| read(&folder.join(file))?.trim().parse().ok());
+        let bytes = limits.min()?;
         Some(MemoryLimit { bytes, group: Some(folder) })
     };
     let physical = physical.map(|bytes| MemoryLimit { bytes, group: None });
@@ -62,6 +67,21 @@ mod tests {
             (with("max\n"), with("4096\n")),
             (Some((8192, None)), Some((4096, Some("/groups/slurm".into()))))
         );
+    }
+
+    #[test]
+    fn the_lower_of_the_hard_and_the_throttling_limit_counts() {
+        for (max, high, bytes) in
+            [("max", "2048", 2048), ("4096", "2048", 2048), ("1024", "2048", 1024)]
+        {
+            let read = |path: &Path| match path.to_str()? {
+                "/proc/self/cgroup" => Some("0::/service\n".into()),
+                "/groups/service/memory.max" => Some(max.into()),
+                "/groups/service/memory.high" => Some(high.into()),
+                _ => None,
+            };
+            assert_eq!(least(read, Path::new("/groups"), Some(8192)).unwrap().bytes, bytes);
+        }
     }
 
     #[test]

@@ -52,7 +52,23 @@ fn physical_memory() -> Option<u64> {
 /// Returns the memory that can be used now without swapping. Only Linux reports it.
 #[must_use]
 pub fn available_memory() -> Option<u64> {
-    proc_files::bytes("/proc/meminfo", "MemAvailable:")
+    let available = proc_files::bytes("/proc/meminfo", "MemAvailable:")?;
+    let Ok(statistics) = fs::read_to_string("/proc/spl/kstat/zfs/arcstats") else {
+        return Some(available);
+    };
+    // A container sees the cache of the whole machine.
+    let most = physical_memory().unwrap_or(u64::MAX);
+    Some(available.saturating_add(reclaimable_zfs_cache(&statistics).unwrap_or(0)).min(most))
+}
+
+/// Returns the part of ZFS's cache that shrinks on demand, from lines `NAME TYPE VALUE`. `MemAvailable` omits it
+/// (openzfs/zfs#10255).
+fn reclaimable_zfs_cache(statistics: &str) -> Option<u64> {
+    let value = |name: &str| {
+        let line = statistics.lines().find(|it| it.split_whitespace().next() == Some(name))?;
+        line.split_whitespace().nth(2)?.parse::<u64>().ok()
+    };
+    Some(value("size")?.saturating_sub(value("c_min")?))
 }
 
 /// Returns the peak resident memory of this process, mapped files included.
@@ -137,6 +153,16 @@ mod tests {
     fn the_page_is_that_of_getconf() {
         let printed = Command::new("getconf").arg("PAGESIZE").output().unwrap().stdout;
         assert_eq!(page_bytes().to_string().as_bytes(), printed.trim_ascii());
+    }
+
+    #[test]
+    fn the_cache_of_zfs_shrinks_to_its_minimum() {
+        let of = |size: u64| {
+            let head =
+                "9 1 0x01 147 39984 4 5\nname    type data\nc       4    900\nc_min   4    100";
+            reclaimable_zfs_cache(&format!("{head}\ndata_size 4 7\nsize    4    {size}\n"))
+        };
+        assert_eq!([of(800), of(60), reclaimable_zfs_cache("")], [Some(700), Some(0), None]);
     }
 
     #[test]
