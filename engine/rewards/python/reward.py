@@ -10,11 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import collections
 import contextlib
+import copy
+import enum
 import importlib
 import importlib.util
 import inspect
 import io
+import itertools
 import json
 import math
 import os
@@ -25,7 +29,7 @@ import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType, SimpleNamespace, TracebackType
-from typing import Any, TextIO
+from typing import Any, TextIO, cast
 
 # Fleetune looks for this line, and then asks one process for all functions of a file.
 TAKES_SEVERAL_FUNCTIONS = True
@@ -216,13 +220,97 @@ def images_of(prompt: Any) -> list[Any]:
     return [part["image"] for part in parts if isinstance(part, dict) and "image" in part]
 
 
+def loaded_class(module: str, name: str) -> Any:
+    """Returns a class of the tools if the reward's file has imported it too, and else `None`."""
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found if isinstance(found, type) else None
+
+
+def rebuilt_object(module: str, name: str, attributes: dict[str, Any]) -> Any:
+    """Returns an instance with these attributes. No code of its class runs, not even at its end."""
+    cls = loaded_class(module, name)
+    if cls is None or hasattr(cls, "__del__"):
+        return SimpleNamespace(**attributes)
+    instance = object.__new__(cls)
+    for key, value in attributes.items():
+        object.__setattr__(instance, key, value)
+    return instance
+
+
+def rebuilt_member(module: str, name: str, member: str, value: Any, equals_value: bool) -> Any:
+    """Returns a member of an enum. Without its class, one of a `str` or `int` enum still equals its value."""
+    cls: Any = loaded_class(module, name)
+    if isinstance(cls, enum.EnumMeta):
+        return cls(value)
+    fields = {"name": member, "value": value}
+    return type("Member", (type(value),), fields)(value) if equals_value else rebuilt_record("", "", fields)
+
+
+def rebuilt_record(module: str, name: str, fields: dict[str, Any]) -> Any:
+    cls, make = loaded_class(module, name), cast("Any", collections.namedtuple)
+    return tuple.__new__(cls if cls and issubclass(cls, tuple) else make("Record", fields), fields.values())
+
+
+# Constructors of the values that `tool_attributes.py` writes as `{KIND: [ARGUMENT, …]}`.
+REBUILT: dict[str, Callable[..., Any]] = {
+    "tuple": tuple,
+    "set": set,
+    "frozenset": frozenset,
+    "deque": collections.deque,
+    "dict": dict,
+    "counter": lambda items: collections.Counter(dict(items)),
+    "defaultdict": lambda items, missing: collections.defaultdict(lambda: copy.deepcopy(missing), items),
+    "float": float,
+    "int": lambda digits: int(digits, 16),
+    "bytes": bytes.fromhex,
+    "array": lambda items, dtype: importlib.import_module("numpy").array(items, dtype),
+    "member": rebuilt_member,
+    "record": rebuilt_record,
+    "object": rebuilt_object,
+}
+
+
+def rebuilt(value: Any) -> Any:
+    if isinstance(value, list):
+        return [rebuilt(item) for item in value]
+    if isinstance(value, dict):
+        ((kind, parts),) = value.items()
+        return REBUILT[kind](*rebuilt(parts))
+    return value
+
+
 class Environment(SimpleNamespace):
-    """Attributes that the environment of an episode had at its end."""
+    """Copy of the environment of an episode at its end. Its methods run on the copy."""
+
+    __slots__ = ("__class", "__uncopied")
+
+    def __init__(self, public: dict[str, Any] | None = None, state: dict[str, Any] | None = None) -> None:
+        state = state or {"class": ["", ""], "values": {}, "uncopied": []}
+        vars(self).update(public or {})
+        self.__class, self.__uncopied = loaded_class(*state["class"]), state["uncopied"]
+        for name, value in state["values"].items():
+            try:
+                vars(self)[name] = rebuilt(value)
+            # Only a reward that reads this value fails.
+            except Exception:  # noqa: BLE001
+                self.__uncopied.append(name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Lets `copy` keep the slots, which the method of the base class forgets."""
+        return Environment, (), (vars(self), {f"_Environment__{it}": getattr(self, f"_Environment__{it}") for it in ("class", "uncopied")})
 
     def __getattr__(self, name: str) -> Any:
-        raise AttributeError(
-            f"the environment's `{name}` did not reach the reward, which gets only public attributes and properties "
-            "with small JSON values, and no methods"
+        if name.startswith(("__", "_Environment__")) or name not in self.__uncopied:
+            raise AttributeError(f"the environment has no attribute `{name}`")
+        method = inspect.getattr_static(self.__class, name, None) if self.__class else None
+        if inspect.isfunction(method) or isinstance(method, (staticmethod, classmethod)):
+            return method.__get__(self, self.__class)
+        # `getattr` with a default would hide an `AttributeError`, and the reward would be wrong.
+        raise RuntimeError(
+            f"the environment's `{name}` did not reach the reward, because it is too large, an object of a library, or "
+            "a method of a class that the reward's file does not import; keep what the reward needs in an attribute"
         )
 
 
@@ -237,7 +325,7 @@ def arguments(request: dict[str, Any]) -> dict[str, Any]:
         is_local_process_zero=True,
         is_world_process_zero=True,
     )
-    environments = [Environment(**attributes) for attributes in request.get("environments", [])]
+    environments = list(map(Environment, request.get("environments", []), request.get("states") or itertools.repeat(None)))
     return {
         **{name: part for name, part in request.items() if name.startswith("completion_")},
         **({"images": [images_of(prompt) for prompt in request["prompts"]]} if images else {}),

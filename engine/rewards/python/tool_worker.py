@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any
 
 from reward import accepted, cause_of, end_line, is_required, reported
+from tool_arguments import typed_arguments
 from tool_attributes import attributes_of, well_formed
 from tool_schema import SchemaError, schema_of
 
@@ -120,6 +121,8 @@ class Worker:
         seed_generators(seed)
         function = getattr(self.environment if is_method else self.module, member)
         try:
+            if self.settings["has_python_types"]:
+                arguments = typed_arguments(function, arguments)
             content, cause = text_of(self.awaited(function(**arguments))), None
         # The state may be half changed and may hold the memory, so this process is not used again.
         except MemoryError:
@@ -137,7 +140,7 @@ class Worker:
         reward = math.nan if reward is None else float(reward)
         if math.isinf(reward):
             sys.exit("it returned Infinity, expected a finite number or None")
-        attributes = attributes_of(self.environment, self.settings["attributes_bytes_max"])
+        attributes = attributes_of(self.environment, self.settings["attributes_bytes_max"], has_types=self.settings["has_python_types"])
         # Runs the environment's `__del__`, because the process ends without any clean-up.
         self.environment = None
         gc.collect()

@@ -98,7 +98,8 @@ impl External {
                 program.ask(&call, |reply| protocol::decode(reply, answers).map(alone))
             }
             Receiver::Program(program) => {
-                call.line = python::encode(line, &functions, epoch).into();
+                call.line =
+                    python::encode(line, &functions, epoch, &protocol::states(request)).into();
                 program.ask(&call, |it| python::decode(it, &functions, answers, &mut culprit))
             }
         };
@@ -399,7 +400,12 @@ impl PythonSandbox {
         let agent = format!("AGENT_PID = {}", std::process::id());
         let content = include_str!("../../python/check.py").replace("AGENT_PID = 0", &agent).into();
         let file = PythonFile { name: "check.py".into(), content };
-        let line = python::encode(&protocol::encode(&RewardRequest::default()), &[], 0.0);
+        let line = python::encode(
+            &protocol::encode(&RewardRequest::default()),
+            &[],
+            0.0,
+            &serde_json::json!([]),
+        );
         let call = Call::new(line.into(), 0, Duration::from_secs(60), &|| false);
         let mut program =
             Program::sandboxed(PYTHON_SCRIPT, self.clone(), scratch.into(), file, Parts::new());

@@ -10,6 +10,9 @@ use serde_json::{Map, Value, json};
 use crate::parts::PARTS;
 use crate::score::{checked, excerpt};
 
+/// Key among an environment's attributes with those that only Python rewards get: the private ones, and the types that
+/// JSON lacks. `python/tool_attributes.py` writes it.
+const STATE: &str = "__state__";
 /// Maximum size of a reply.
 pub const REPLY_BYTES_MAX: u64 = 16 << 20;
 /// Longest time between two looks at a call's `stop`.
@@ -43,7 +46,7 @@ impl<'a> Call<'a> {
 
 /// Returns a request with the files of its images as one line of JSON. Each list has one item for
 /// each answer.
-pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
+pub(crate) fn encode(request: &RewardRequest) -> Vec<u8> {
     let list = |item: &dyn Fn(&RewardInput) -> Value| request.answers.iter().map(item).collect();
     let names: BTreeSet<_> = request.answers.iter().flat_map(|one| one.columns.keys()).collect();
     let column = |name: &String| list(&|one| one.columns.get(name).cloned().unwrap_or_default());
@@ -60,12 +63,26 @@ pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
         message[name] = list(&part);
     }
     if request.answers.iter().any(|one| environment(one).is_some()) {
-        message["environments"] = list(&|one| environment(one).cloned().unwrap_or_default().into());
+        let public = |one: &RewardInput| {
+            let attributes =
+                environment(one).into_iter().flatten().filter(|(name, _)| *name != STATE);
+            attributes
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect::<Map<_, _>>()
+                .into()
+        };
+        message["environments"] = list(&public);
     }
     if !request.images.is_empty() {
         message["images"] = Value::Object(request.images.clone());
     }
     format!("{message}\n").into_bytes()
+}
+
+/// Returns the [`STATE`] of each answer's environment; null where there is none.
+pub(super) fn states(request: &RewardRequest) -> Value {
+    let state = |one| environment(one).and_then(|it| it.get(STATE)).cloned().unwrap_or_default();
+    request.answers.iter().map(state).collect()
 }
 
 /// Returns the attributes of the environment in which an answer was given.

@@ -76,8 +76,9 @@ pub(super) fn split_command(words: &[String], folder: &Path) -> Option<(Vec<Stri
 }
 
 /// Adds the script's own keys to the line of a request.
-pub(super) fn encode(line: &[u8], functions: &[&str], epoch: f64) -> Vec<u8> {
-    let keys = format!(r#"{{"functions":{},"epoch":{},"#, json!(functions), json!(epoch));
+pub(super) fn encode(line: &[u8], functions: &[&str], epoch: f64, states: &Value) -> Vec<u8> {
+    let (functions, epoch) = (json!(functions), json!(epoch));
+    let keys = format!(r#"{{"functions":{functions},"epoch":{epoch},"states":{states},"#);
     [keys.as_bytes(), &line[1..]].concat()
 }
 

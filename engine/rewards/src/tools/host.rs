@@ -33,6 +33,7 @@ pub(super) static SCRIPT: LazyLock<String> = LazyLock::new(|| {
         ["reward", PYTHON_SCRIPT],
         ["tool_attributes", include_str!("../../python/tool_attributes.py")],
         ["tool_schema", include_str!("../../python/tool_schema.py")],
+        ["tool_arguments", include_str!("../../python/tool_arguments.py")],
         ["tool_worker", include_str!("../../python/tool_worker.py")],
         ["tool_host", include_str!("../../python/tool_host.py")],
     ]);
@@ -98,6 +99,7 @@ impl Host {
             "attributes_bytes_max": ATTRIBUTES_BYTES_MAX.0,
             "outcome_bytes_max": OUTCOME_BYTES_MAX,
             "open_files": ENVIRONMENT_OPEN_FILES_MAX,
+            "has_python_types": settings.has_python_types,
             "memory_bytes": self.worker_bytes_max,
         });
         let mut ask = |line| {

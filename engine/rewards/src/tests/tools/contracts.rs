@@ -169,7 +169,7 @@ fn an_environment_takes_its_columns_and_gives_a_reward_and_attributes() {
         let ToolReply::Close { reward, mut attributes } = bench.ask(0, ToolRequest::Close) else {
             panic!()
         };
-        assert!(attributes.remove("fits").is_some());
+        assert!(attributes.remove("fits").is_some() && attributes.remove("__state__").is_some());
         // `random.seed(5); random.randrange(10**9)`
         let expected = json!({"kind": "counter", "total": 4, "twice": 8, "secret": 668_835_601, "path": [1, "a"]});
         assert_eq!((reward, json!(attributes)), (Some(4.0), expected));
@@ -198,5 +198,53 @@ fn rewards_get_all_messages_and_the_attributes_of_environments() {
         assert_fails(ask(&mut externals, &plain), "only a run with `environment_factory`");
     }
     let failed = ask(&mut project.own(&functions(&["method"])), &request);
-    assert_fails(failed, "AttributeError: the environment's `look` did not reach the reward");
+    assert_fails(failed, "AttributeError: the environment has no attribute `look`");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn arguments_arrive_in_the_types_of_their_hints() {
+    let root = folder(&[("typed.py", include_str!("typed.py"))]);
+    let bench = Bench::start(&root, &json!({"tools": ["typed.py:show"]}), None);
+    let shown = |arguments: Value| bench.result(0, call("show", arguments));
+    for (arguments, content) in [
+        (json!({"fruit": "fig"}), "[<Fruit.FIG: 'fig'>]"),
+        (json!({"pairs": [["lime", 2.0]]}), "[[(<Fruit.LIME: 'lime'>, 2)]]"),
+        (json!({"by_day": {"3": 1}}), "[{3: 1}]"),
+        (json!({"count": "3"}), "[3]"),
+        (json!({"count": null, "key": "3"}), "['3']"),
+        (json!({"key": 3}), "[3]"),
+    ] {
+        assert_eq!(shown(arguments), CallResult { content: content.into(), is_failure: false });
+    }
+    for arguments in [
+        json!({"fruit": "pear"}),
+        json!({"count": 2.5}),
+        json!({"count": true}),
+        json!({"pairs": [["fig"]]}),
+    ] {
+        let result = shown(arguments);
+        assert!(result.is_failure && result.content.contains(", expected {"), "{result:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_python_reward_reads_private_attributes_in_their_types() {
+    let source = include_str!("typed.py");
+    let root = folder(&[("mine.py", source)]);
+    let bench = Bench::start(&root, &json!({"environment_factory": "mine.py:Shelf"}), None);
+    bench.ask(0, reset(&json!({}), 5));
+    let ToolReply::Close { attributes, .. } = bench.ask(0, ToolRequest::Close) else { panic!() };
+    let episode = Episode { environment: Some(attributes), ..Episode::default() };
+    let mut request = request(&["a"], &json!({}));
+    request.answers[0].parts = Some(AnswerParts::default().with_episode(Some(episode)));
+    let project = Project::new(source);
+    assert_eq!(ask(&mut project.own(&functions(&["is_whole"])), &request).unwrap(), [[Some(1.0)]]);
+    let failed = ask(&mut project.own(&functions(&["with_default"])), &request);
+    assert_fails(failed, "the environment's `_lock` did not reach the reward");
+    // Servers and other programs get nothing private.
+    let sent: Value =
+        serde_json::from_slice(&crate::externals::protocol::encode(&request)).unwrap();
+    assert_eq!(sent["environments"], json!([{"path": [1, "a"]}]));
 }

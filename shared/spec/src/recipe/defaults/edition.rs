@@ -44,6 +44,12 @@ impl Edition {
         self.default_since(2, false, true)
     }
 
+    /// Returns whether tools and rewards get Python's types in place of those of JSON.
+    #[must_use]
+    pub fn has_python_types(self) -> bool {
+        self.default_since(2, true, false)
+    }
+
     /// Returns the value of a recipe's `defaults_edition`. The newest edition is not written out.
     #[must_use]
     pub fn key_value(self) -> Option<u64> {

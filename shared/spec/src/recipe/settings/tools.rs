@@ -29,6 +29,8 @@ pub struct ToolSettings {
     pub environment: Option<Tool>,
     /// Most turns of one completion whose calls get results; `None` for no limit but its tokens.
     pub iterations_max: Option<usize>,
+    /// Whether arguments get the types of their hints, and Python rewards all attributes of an environment in theirs.
+    pub has_python_types: bool,
 }
 
 impl ToolSettings {

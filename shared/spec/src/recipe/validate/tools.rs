@@ -66,6 +66,7 @@ impl ToolKeys {
             iterations_max: limit
                 .map(|_| rules.count(ITERATIONS, limit, 1, 1, 1000))
                 .transpose()?,
+            has_python_types: true,
         };
         Ok(Some(settings).filter(|it| it.entries().next().is_some()))
     }
@@ -132,7 +133,9 @@ impl<'de> Deserialize<'de> for ToolSettings {
 
 /// Returns the tools of a recipe.
 pub(super) fn tools(rules: Rules, file: &RecipeKeys) -> Result<Option<ToolSettings>, RecipeError> {
-    let settings = ToolKeys::of(file).read(rules)?;
+    let has_python_types = file.edition().has_python_types();
+    let settings =
+        ToolKeys::of(file).read(rules)?.map(|it| ToolSettings { has_python_types, ..it });
     let is_constrained = settings.is_some() && file.response_format.is_some();
     let when = "with tools, because a completion in that format cannot be a call";
     rules.absent(&[("response_format", is_constrained)], when)?;
