@@ -48,7 +48,8 @@ pub use encoding::scan::{Extent, list_problems};
 pub use file::{read_text, refuse_lfs_pointer};
 pub use fleetune_spec::BasicError;
 pub use format::{
-    fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
+    fold_column_names, format_with_preferences, parse_literal, part_in_layout_of_calls,
+    question_and_answer, split_literal,
 };
 pub use gguf::gguf_header;
 pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, for_each_row};

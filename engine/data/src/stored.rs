@@ -62,6 +62,8 @@ pub(crate) struct RowSettings {
     /// Flags of rows are followed, classes translated, questions of pairs found and all turns learned. Rows
     /// that would teach something else than they mean are left out or refused.
     pub(crate) mends_rows: bool,
+    /// Calls, results and schemas are read from all their published spellings.
+    pub(crate) reads_spellings_of_calls: bool,
     /// The token cache holds the rows.
     pub(crate) is_cached: bool,
 }
@@ -109,6 +111,7 @@ impl RowRules {
             reads_splits: is_since_third,
             splits_by_prompts: is_since_fourth,
             mends_rows: self == Self::Current,
+            reads_spellings_of_calls: self == Self::Current,
             is_cached: is_since_fourth,
         }
     }

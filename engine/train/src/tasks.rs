@@ -7,6 +7,8 @@
 
 pub mod asking;
 mod baselines;
+#[cfg(test)]
+mod call_tests;
 mod cells;
 mod classes;
 mod divergence;

@@ -29,9 +29,9 @@ pub struct Episode {
     /// Positions of the results among the completion's tokens, in order. The model did not sample these
     /// tokens, so they are never learned. Each range ends with the opening of the assistant's next turn.
     pub result_tokens: Vec<Range<usize>>,
-    /// Number of calls that were run or refused.
+    /// Number of calls that were run, refused or malformed.
     pub calls: usize,
-    /// Number of calls whose result is an error.
+    /// Number of calls that were malformed, or whose result is an error.
     pub failures: usize,
     /// Present if the episode has ended with calls.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,6 +5,7 @@
 pub mod abridge;
 pub mod answers;
 mod batch_change;
+pub mod calls;
 pub mod decode_limits;
 mod default_dtype;
 pub mod documented_limits;

@@ -5,6 +5,7 @@ use fleetune_spec::recipe::{DataSettings, Prompting, RowLayout};
 use serde_json::{Map, Value};
 use std::path::Path;
 
+use super::calling_turns::CallingTurn;
 use super::example::{DEFAULTS, Example};
 use super::shorten::{self, Shortener};
 use crate::chat::conversation::{Message, Role};
@@ -15,7 +16,9 @@ use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::format::checks::Finding;
 use crate::format::checks::flags::RowFlags;
-use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
+use crate::format::{
+    CallText, Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled,
+};
 use crate::rows::image_columns::ImageColumns;
 use crate::stored::RowRules;
 use crate::values::is_blank;
@@ -73,7 +76,9 @@ impl RowReader {
         let tokens_max = shorten::tokens_max_of(&format.prompting().layout);
         let shortener = tokens_max.map(|tokens| Shortener::new(tokenizer, tokens)).transpose()?;
         let guesses_style = reader.has_template && format.guesses_plain_prompts();
-        let parser = reader.parser.with_specials_of(Some(tokenizer)).with_tools(format.tools())?;
+        let mut parser =
+            reader.parser.with_specials_of(Some(tokenizer)).with_tools(format.tools())?;
+        parser.call_text = format.call_text();
         Ok(Self { parser, guesses_style, shortener, ..reader })
     }
 
@@ -111,6 +116,29 @@ impl RowReader {
     #[must_use]
     pub fn with_standard_questions(mut self) -> Self {
         self.parser.rules = RowRules::Fourth;
+        self
+    }
+
+    /// Returns whether each call of a row is asked for, and compared by its values. Up to version 0.8.0, neither held.
+    #[must_use]
+    pub fn compares_calls(&self) -> bool {
+        self.parser.rules.settings().reads_spellings_of_calls
+    }
+
+    /// Returns the turns with calls before or after the answer of a `row`, unless the model makes these in a run with tools.
+    #[must_use]
+    pub fn calling_turns(&self, row: &AskedRow) -> Vec<CallingTurn> {
+        let (Some(example), Some(asked)) = (&row.example, &row.question) else { return Vec::new() };
+        if !self.compares_calls() || self.parser.has_tools() {
+            return Vec::new();
+        }
+        CallingTurn::all(example, asked, |it| it.shaped(&self.prompting, self.has_template))
+    }
+
+    /// Returns a reader with another treatment of the calls in texts.
+    #[must_use]
+    pub fn with_call_text(mut self, call_text: CallText) -> Self {
+        self.parser.call_text = call_text;
         self
     }
 

@@ -19,7 +19,7 @@ use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows, or
 /// another note beside them.
-const VERSION: u32 = 21;
+const VERSION: u32 = 22;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 
@@ -61,6 +61,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     if reading.is_prompts() {
         hasher.update(b" prompts");
     }
+    hasher.update(format!(" {:?}", source.call_text()).as_bytes());
     if let Some(lengths) = reading.prefix() {
         hasher.update(format!(" {lengths:?}").as_bytes());
     }

@@ -128,6 +128,7 @@ fn tokenise(
     let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules)?
         .with_specials_of(tokenizer)
         .with_tools(source.tools)?;
+    parser.call_text = source.call_text();
     let unused_parser = parser.clone();
     let shortener = shortener_of(source)?;
     let mut shortened = 0;

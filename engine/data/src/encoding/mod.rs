@@ -3,6 +3,7 @@
 mod after_calls;
 pub mod asked;
 pub mod cache;
+pub mod calling_turns;
 pub mod choices;
 pub(crate) mod collect;
 mod earlier_turns;

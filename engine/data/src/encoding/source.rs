@@ -7,6 +7,7 @@ use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
 use crate::chat::tokenizer::Tokenizer;
+use crate::format::CallText;
 use crate::reading::Reading;
 use crate::rows::options::FileOptions;
 use crate::stored::ResultOrder;
@@ -29,6 +30,16 @@ pub(crate) struct RowSource<'a> {
 }
 
 impl RowSource<'_> {
+    /// Returns the treatment of calls in texts. A generation asks as its weights were trained, and a training keeps no
+    /// earlier reading.
+    pub(super) fn call_text(self) -> CallText {
+        match self.tokenizer.map(|it| CallText::of(it.saved_prompting())) {
+            _ if self.tools.is_some() => CallText::Read,
+            Some(own) if own != CallText::Kept || self.settings.generates => own,
+            _ => CallText::ReadWithAnswers,
+        }
+    }
+
     /// Returns whether the model takes images.
     pub(super) fn sees(self) -> bool {
         self.tokenizer.is_some_and(|it| it.image_format().processor().is_ok())

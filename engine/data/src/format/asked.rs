@@ -119,7 +119,7 @@ impl Parser {
         cells::parse_lists(&mut alone, format);
         let renamed = self.read_messages(&mut alone);
         let turns = alone[column].as_array().map(|items| chats::turns(items, column));
-        let (Ok(()), Some(Ok(turns))) = (renamed, turns) else { return true };
+        let (Ok(_), Some(Ok(turns))) = (renamed, turns) else { return true };
         let is_answer = |turn: &Message| turn.role == Role::Assistant;
         turns.last().is_some_and(is_answer)
             || (!row.contains_key("answer") && turns.iter().any(is_answer))

@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::calls::lists_tools;
 use super::columns::{Columns, list, optional, text, text_if_any};
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::schema;
@@ -100,7 +101,7 @@ pub(crate) fn conversation(
 /// is missing.
 fn tools(value: &Value) -> Result<Option<Value>, String> {
     let items = match value {
-        Value::String(text) if text.trim().is_empty() => return Ok(None),
+        _ if !lists_tools(value) => return Ok(None),
         Value::String(text) => {
             serde_json::from_str(text).map_err(|e| format!("column `tools`: {e}"))?
         }

@@ -5,6 +5,7 @@ use fleetune_spec::recipe::DataFormat::{
 };
 use serde_json::{Map, Value};
 
+use super::calls::Layout;
 use super::checks::passages::{has_options, is_passage};
 use super::columns::{Columns, names};
 use super::{cells, exchanges, openai_pairs};
@@ -62,7 +63,9 @@ fn first_fitting(
 /// Returns the format of a row for which no `task` says whether it holds preferences.
 #[must_use]
 pub fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
-    let shown = format_of(row, "text").or_else(|| exchanges::of_row(row, "text").map(|_| Messages));
+    let has_turns =
+        || exchanges::of_row(row, "text").is_some() || Layout::of(row, "text").is_some();
+    let shown = format_of(row, "text").or_else(|| has_turns().then_some(Messages));
     with_verdict(shown.or_else(|| openai_pairs::input_of(row, "text").map(|_| Preference)), row)
 }
 

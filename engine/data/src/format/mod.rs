@@ -1,11 +1,12 @@
 //! Interpretation of a row's columns: every layout becomes a [`Sample`].
 //!
 //! ```text
-//!   row ─▶ inherited ─▶ labels, templates ─▶ names ─▶ filled ─▶ its format's parser ─▶ shape ─▶ Sample
+//!   row ─▶ inherited ─▶ labels, templates ─▶ names ─▶ filled ─▶ calls ─▶ its format's parser ─▶ shape ─▶ Sample
 //! ```
 
 mod absent;
 mod asked;
+mod calls;
 mod cells;
 mod chats;
 pub mod checks;
@@ -43,6 +44,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
+pub use self::calls::{CallText, part_in_layout_of_calls};
 pub(super) use self::chats::turn;
 use self::checks::{Finding, flags, pairs, passages};
 use self::columns::Columns;
@@ -119,6 +121,7 @@ pub(super) struct Parser {
     /// Upper bound of the token ids in tokenised rows.
     vocab_size: usize,
     pub(super) rules: RowRules,
+    pub(super) call_text: CallText,
     /// Format of the rows. It is [`DataFormat::Auto`] until a row has shown it.
     pub(super) format: DataFormat,
     /// Limit of the texts in the prompt of the present row.
@@ -197,6 +200,7 @@ impl Parser {
             shaper: Shaper { prompting, has_template, specials, styles, tools: None },
             vocab_size,
             rules,
+            call_text: CallText::ReadWithAnswers,
             format: settings.format,
             cut: None,
             kept_columns: BTreeSet::new(),
@@ -302,7 +306,7 @@ impl Parser {
         let row = if purpose == Purpose::Learning { take(&mut written) } else { written.clone() };
         // Rewards and the output of a generation get all other columns.
         let passes_columns = matches!(purpose, Purpose::Rewards | Purpose::Generation);
-        let mut standard = self.standard(row, &filled, &mut |name| {
+        let mut standard = self.standard(row, &filled, purpose, &mut |name| {
             if !passes_columns {
                 unread(name);
             }
@@ -435,6 +439,7 @@ impl Parser {
         &mut self,
         mut row: Map<String, Value>,
         filled: &Filled,
+        purpose: Purpose,
         unread: &mut dyn FnMut(&str),
     ) -> Result<Standard, String> {
         let settings = &self.settings;
@@ -448,6 +453,13 @@ impl Parser {
                 row.insert("messages".into(), list);
             }
             openai_pairs::unfold(&mut row, &settings.text_field)?;
+            if self.rules.settings().reads_spellings_of_calls
+                && filled.answer.is_none()
+                && let Some(layout) = calls::Layout::of(&row, &settings.text_field)
+            {
+                let needs_answer = matches!(purpose, Purpose::Learning | Purpose::Evaluation);
+                layout.unfold(&mut row, needs_answer)?;
+            }
         }
         if filled.images.has_any {
             names::fold_known(&mut row, &settings.text_field)?;
@@ -572,8 +584,8 @@ impl Parser {
         }
     }
 
-    /// Gives messages the standard names.
-    fn read_messages(&self, row: &mut Map<String, Value>) -> Result<(), String> {
+    /// Gives messages the standard names, and their calls the standard form. Returns whether that has changed the tools.
+    fn read_messages(&self, row: &mut Map<String, Value>) -> Result<bool, String> {
         let is_inherited = self.given.names.message_keys != self.settings.names.message_keys;
         if self.rules.settings().reads_foreign_layouts && self.given.names.message_keys.is_empty() {
             exchanges::split(row);
@@ -582,7 +594,14 @@ impl Parser {
         if self.rules.settings().adds_template_arguments {
             names::add_template_arguments(row, &self.settings)?;
         }
-        Ok(())
+        if !self.rules.settings().reads_spellings_of_calls || self.format == DataFormat::Text {
+            return Ok(false);
+        }
+        calls::standardise(
+            row,
+            self.call_text,
+            self.given.format == DataFormat::Kto || self.format == DataFormat::Kto,
+        )
     }
 
     /// Returns a sample as the model is asked it. A text that `is_question` is a user's message.

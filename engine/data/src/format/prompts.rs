@@ -4,6 +4,7 @@
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
+use super::calls::TOOLS;
 use super::checks::passages;
 use super::columns::{Columns, list, names as listed, optional, required, text, text_if_any};
 use super::filled::Filled;
@@ -50,7 +51,14 @@ impl Parser {
     ) -> Result<Option<Line>, String> {
         cells::parse_lists(&mut row, self.format);
         cells::parse_prompt(&mut row, self.format, &self.settings)?;
-        self.read_messages(&mut row)?;
+        // Rewards and generated rows get the schemas that the prompt has.
+        let has_new_tools = self.read_messages(&mut row)?;
+        if let Some(tools) = row.get(TOOLS) {
+            match name_as_written(&written, TOOLS, &self.settings) {
+                Some(_) if !has_new_tools => {}
+                name => drop(written.insert(name.unwrap_or_else(|| TOOLS.into()), tools.clone())),
+            }
+        }
         self.name_question(&mut row);
         self.cut_prompt(&mut row, filled);
         let given = std::sync::Arc::clone(&self.given);

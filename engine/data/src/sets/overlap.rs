@@ -15,6 +15,8 @@ pub struct RowIds {
     prompts: Vec<PromptIds>,
     /// Each image after the index of its row, in the order of the rows.
     images: Vec<(usize, PromptId)>,
+    /// The same for the prompts of the further turns at which rows are asked.
+    turns: Vec<(usize, PromptId)>,
 }
 
 impl RowIds {
@@ -50,13 +52,27 @@ impl RowIds {
         self.images.extend(images.into_iter().map(|image| (row, image)));
     }
 
+    /// Adds the prompt of a turn to the row that is pushed next.
+    pub fn push_turn(&mut self, prompt: PromptId) {
+        self.turns.push((self.prompts.len(), prompt));
+    }
+
+    /// Returns whether each row has a prompt for which `is_trained` holds.
+    fn have_prompts(&self, is_trained: impl Fn(PromptId) -> bool) -> Vec<bool> {
+        let mut rows = Vec::from_iter(self.prompts.iter().map(|it| it.both().any(&is_trained)));
+        for (row, prompt) in &self.turns {
+            rows[*row] |= is_trained(*prompt);
+        }
+        rows
+    }
+
     /// Iterates over all prompts and images. They can repeat.
     pub fn all(&self) -> impl Iterator<Item = PromptId> {
         self.prompts
             .iter()
             .copied()
             .flat_map(PromptIds::both)
-            .chain(self.images.iter().map(|it| it.1))
+            .chain(self.images.iter().chain(&self.turns).map(|it| it.1))
     }
 
     /// Returns their prompts and images that are among `trained`, which is not kept in memory.
@@ -67,7 +83,7 @@ impl RowIds {
 
     /// Returns whether each row has a prompt or an image for which `is_trained` holds.
     pub fn are_trained(&self, is_trained: impl Fn(PromptId) -> bool) -> Vec<bool> {
-        let mut rows = Vec::from_iter(self.prompts.iter().map(|it| it.both().any(&is_trained)));
+        let mut rows = self.have_prompts(&is_trained);
         for (row, image) in &self.images {
             rows[*row] |= is_trained(*image);
         }
@@ -112,10 +128,9 @@ impl Overlap {
 
     /// Counts the `rows` with a prompt or an image for which `is_trained` holds.
     pub fn by(rows: &RowIds, is_trained: impl Fn(PromptId) -> bool) -> Self {
-        let RowIds { prompts, images } = rows;
-        let has_prompt = |row: usize| prompts[row].both().any(&is_trained);
-        let found = (0..prompts.len()).filter(|row| has_prompt(*row)).count();
-        let others = images.chunk_by(|a, b| a.0 == b.0).filter(|it| !has_prompt(it[0].0));
+        let (RowIds { prompts, images, .. }, have_prompts) = (rows, rows.have_prompts(&is_trained));
+        let found = have_prompts.iter().filter(|it| **it).count();
+        let others = images.chunk_by(|a, b| a.0 == b.0).filter(|it| !have_prompts[it[0].0]);
         let by_image = others.filter(|own| own.iter().any(|it| is_trained(it.1))).count();
         Self { found, by_image, rows: prompts.len(), is_partial: false }
     }

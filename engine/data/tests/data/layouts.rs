@@ -158,9 +158,9 @@ fn calls_and_tools_that_make_no_sense_are_refused_by_place() {
     for (value, expected) in [
         (sharegpt("weather()"), "`conversations[1]` is a function call that is not valid JSON"),
         (sharegpt("{}"), "`conversations[1]` is a function call without a `name`: `{}`"),
-        (calls(json!({})), "`messages[1]` has `tool_calls` `{}`, expected a list"),
-        (calls(json!([{"function": {}}])), "has a `tool_calls[0]` without a function name"),
-        (calls(json!([7])), "has a `tool_calls[0]` without a function name"),
+        (calls(json!({})), "`messages[1]` has `tool_calls` without a `name`: `{}`"),
+        (calls(json!([{"function": {}}])), "has a `tool_calls[0]` without a `name`"),
+        (calls(json!([7])), "has a `tool_calls[0]` that is `7`, expected an object"),
         (
             calls(json!([{"function": {"name": "f", "arguments": "{"}}])),
             "`tool_calls[0]` with arguments that are not valid JSON",

@@ -34,6 +34,7 @@ mod scored;
 mod sets;
 mod shortening;
 mod smollm2;
+mod spellings;
 mod splits;
 mod stages;
 mod tables;

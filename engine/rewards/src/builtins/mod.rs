@@ -10,10 +10,12 @@ mod tokens;
 
 use std::fmt;
 
+use fleetune_spec::calls::ExpectedCalls;
 use fleetune_spec::labels::Label;
 use fleetune_spec::recipe::reward::Builtin;
 use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerKind};
 use fleetune_spec::{BasicError, RewardInput, RewardRequest, Scores};
+use serde_json::Value;
 
 pub use self::columns::named_cell;
 use self::expression::Expression;
@@ -72,12 +74,22 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
     Ok(match builtin.clone() {
         Builtin::ExactMatch { column, extract, ignore_case } => {
             let extract = extract.as_deref().map(Pattern::new).transpose()?;
-            against(column, move |answer, expected| {
+            let of_texts = move |answer: &RewardInput, expected: &str| {
                 let text =
                     extract.as_ref().map_or(judged(answer), |p| p.subject(answer)).trim_end();
                 let found = extract.as_ref().map_or(Ok(Some(text)), |p| p.extract(text))?;
                 let is_equal = found.is_some_and(|found| equal(found, expected, ignore_case));
                 Ok(Some(is_equal.into()))
+            };
+            Box::new(move |answers| {
+                columns::require(answers, &column)?;
+                let score = |answer: &RewardInput| match expected_calls(answer, &column) {
+                    Some(calls) => {
+                        Ok(Some(calls.are_made(first_calls(answer), answer.reply()).into()))
+                    }
+                    None => best(answer, &column, &of_texts),
+                };
+                answers.iter().map(score).collect()
             })
         }
         Builtin::Numeric(numeric) => {
@@ -121,21 +133,36 @@ fn each(score: impl Fn(&RewardInput) -> Result<f64, String> + Send + Sync + 'sta
     Box::new(move |answers| answers.iter().map(|answer| score(answer).map(Some)).collect())
 }
 
-/// Returns a reward that compares an answer with the text of a cell. A list in the cell holds
-/// alternatives, of which the best counts.
+/// Returns a reward that compares an answer with the text of a cell.
 fn against(
     column: String,
     score: impl Fn(&RewardInput, &str) -> Result<Option<f64>, String> + Send + Sync + 'static,
 ) -> Function {
     Box::new(move |answers| {
         columns::require(answers, &column)?;
-        let best = |answer: &RewardInput| {
-            let texts = columns::texts(answer, &column)?;
-            let scores: Result<Scores, _> = texts.iter().map(|text| score(answer, text)).collect();
-            Ok(scores?.into_iter().flatten().reduce(f64::max))
-        };
-        answers.iter().map(best).collect()
+        answers.iter().map(|answer| best(answer, &column, &score)).collect()
     })
+}
+
+/// Scores an answer against the text of a cell. A list in the cell holds alternatives, of which the best counts.
+fn best(
+    answer: &RewardInput,
+    column: &str,
+    score: &impl Fn(&RewardInput, &str) -> Result<Option<f64>, String>,
+) -> Result<Option<f64>, String> {
+    let texts = columns::texts(answer, column)?;
+    let scores: Result<Scores, _> = texts.iter().map(|text| score(answer, text)).collect();
+    Ok(scores?.into_iter().flatten().reduce(f64::max))
+}
+
+/// Returns the calls of an answer's first turn. In a run with tools, its last turn is the reply to their results.
+fn first_calls(answer: &RewardInput) -> &[Value] {
+    let first = answer.episode().and_then(|it| it.messages.first()?["tool_calls"].as_array());
+    first.map_or(answer.tool_calls(), Vec::as_slice)
+}
+
+fn expected_calls(answer: &RewardInput, column: &str) -> Option<ExpectedCalls> {
+    ExpectedCalls::of(&columns::cell(answer, column)?, &answer.columns)
 }
 
 fn equal(found: &str, expected: &str, ignore_case: bool) -> bool {

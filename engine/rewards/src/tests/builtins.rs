@@ -262,3 +262,18 @@ proptest! {
         prop_assert_eq!(scores.unwrap()[0], Some(1.0));
     }
 }
+
+#[test]
+fn exact_match_compares_an_expected_call_by_its_values() {
+    let call = |hour: Value| json!({"function": {"name": "tide", "arguments": {"hour": hour}}});
+    let expected = json!({"role": "assistant", "tool_calls": [call(json!(3.0))]});
+    for (calls, score) in
+        [(vec![call(json!(3))], 1.0), (vec![call(json!(4))], 0.0), (Vec::new(), 0.0)]
+    {
+        let (mut request, mut parts) =
+            (request(&[""], &json!({"answer": expected})), AnswerParts::default());
+        parts.tool_calls = calls;
+        request.answers[0].parts = Some(parts);
+        assert_eq!(score_request(&json!("exact_match"), &request), Ok(vec![Some(score)]));
+    }
+}

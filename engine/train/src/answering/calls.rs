@@ -7,6 +7,7 @@ use fleetune_data::chat::episodes::{result_message, turn_message};
 use fleetune_data::{Message, Reply};
 use fleetune_rewards::tools::messages::{CallResult, FunctionCall};
 use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::calls::malformed_calls;
 use fleetune_shared::episode::{Episode, Unanswered};
 use serde_json::Value;
 
@@ -22,6 +23,10 @@ pub fn record_turn(
 ) -> Option<Vec<FunctionCall>> {
     let iterations = episode.turns();
     episode.messages.push(turn_message(turn));
+    // A malformed call cannot be run, and so gets no result.
+    let malformed = if is_whole && episode.has_tools { malformed_calls(&turn.content) } else { 0 };
+    episode.calls += malformed;
+    episode.failures += malformed;
     if turn.calls.is_empty() || !is_whole {
         return None;
     }
@@ -106,6 +111,20 @@ mod tests {
         assert_eq!(record_turn(&mut episode, &turn, true, &tools), Some(vec![call]));
         assert_eq!(record_turn(&mut episode, &turn, true, &tools), None);
         assert_eq!((episode.turns(), episode.unanswered), (2, Some(Unanswered::Iterations)));
+    }
+
+    #[test]
+    fn a_malformed_call_of_any_notation_has_failed() {
+        use fleetune_data::CallSyntax::{Gemma, Json, Lfm, Mistral, Olmo, Xml};
+        let tools = Toolbox::new(Arc::new(Silent), ToolDescription::default(), None);
+        for syntax in [Json, Xml, Gemma, Mistral, Lfm, Olmo] {
+            let turn = Reply::plain(&format!("{}{{", syntax.pair()[0]));
+            for is_whole in [true, false] {
+                let mut episode = Episode { has_tools: true, ..Episode::default() };
+                assert_eq!(record_turn(&mut episode, &turn, is_whole, &tools), None);
+                assert_eq!([episode.calls, episode.failures], [usize::from(is_whole); 2]);
+            }
+        }
     }
 
     #[test]

@@ -138,10 +138,12 @@ pub(crate) fn with_all_rows(
         let inherited =
             format.as_ref().and_then(|it| it.prompting().layout.reward_columns.as_ref());
         of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
-        let format = format.map(|it| if data.has_tools() { it.with_tools_of_rows() } else { it });
+        // The first edition learns the text of calls as it is, and the lack of saved tools tells that.
+        let saves_tools = data.has_tools() && recipe.keys().mends_rows();
+        let format = format.map(|it| if saves_tools { it.with_tools_of_rows() } else { it });
         let drops_tools = recipe.tools().is_none() && !recipe.keys().passes_tools_on();
         let format = format.map(|it| if drops_tools { it.without_tools() } else { it });
-        Ok((format.map(|format| format.with(of_rows)), data))
+        Ok((format.map(|format| format.with(of_rows).reading_as_saved()), data))
     };
     let message =
         "tokenizer and chat template are read as by the earlier version that began this run";

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
+use fleetune_data::format::CallText;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting, RecipeKeys};
 use fleetune_shared::vision::Vision;
@@ -20,6 +21,7 @@ pub(super) struct Asking {
     /// Source of its chat template, and the file that has it.
     template: Option<(String, PathBuf)>,
     vocab_size: usize,
+    call_text: CallText,
 }
 
 impl Asking {
@@ -27,7 +29,7 @@ impl Asking {
         let tokenizer = result.tokenizer();
         let template = tokenizer.chat_template().map(|(source, path)| (source.into(), path.into()));
         let (prompting, vocab_size) = (result.prompting().clone(), tokenizer.vocab_size());
-        Self { prompting, vision, template, vocab_size }
+        Self { prompting, vision, template, vocab_size, call_text: result.call_text() }
     }
 
     /// Gives a base the layout, the system prompt, the variables and the settings for images. A base
@@ -45,6 +47,7 @@ impl Asking {
             prompting.style = None;
             prompting.plain_prompts = false;
         }
+        let base = base.with_call_text(self.call_text);
         Ok(match &self.vision {
             Some(vision) => base.seeing_like(vision).with(prompting),
             None => base.with(prompting),

@@ -32,7 +32,9 @@ impl Baselines {
             tasks.for_each(|item| {
                 let expected = without_reasoning(&expected_of(&item), markup);
                 let text = expected.get(0).unwrap_or(&expected).as_str().unwrap_or_default().trim();
-                commonest.add(text);
+                if !item.is_calling_turn {
+                    commonest.add(text);
+                }
                 Ok(())
             })?;
         }

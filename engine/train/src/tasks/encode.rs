@@ -76,6 +76,10 @@ impl Encoded {
         }
         let mut task = Self { rows, class_rows, prompt, ..Self::without_tokens(item) };
         let expected_tokens = task.expected_tokens(codec).map_err(at(&task.item))?;
+        if task.item.is_calling_turn {
+            // The loss of the turn is a part of that of its row.
+            (task.rows, task.item.texts) = (Vec::new(), None);
+        }
         // An answer that lacks only its end is right.
         let exceeds = |tokens: &usize| tokens.saturating_sub(1) > max_new_tokens;
         task.tokens_needed = Some(expected_tokens).filter(exceeds);

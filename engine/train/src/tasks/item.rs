@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use fleetune_data::chat::images::images_of;
 use fleetune_data::encoding::asked::{Grades, TaskRow, with_tool_turns};
+use fleetune_data::encoding::calling_turns::CallingTurn;
 use fleetune_data::encoding::choices::AnswerForm;
 use fleetune_data::encoding::expected::expected_column;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::{PromptId, PromptIds};
-use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
+use fleetune_data::{AskedRow, Example, Markup, Question, ReasoningMarks, Reply, RowReader};
 use fleetune_images::image::Image;
 use fleetune_rewards::named_cell;
 use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
-use fleetune_shared::labels::{Classes, LabelSet, SetFilter};
+use fleetune_shared::calls::ExpectedCalls;
+use fleetune_shared::labels::{Classes, LabelSet, SENTENCE_ENDS, SetFilter};
 use fleetune_shared::recipe::settings::text_score::TextScore;
 use fleetune_shared::recipe::{PromptStyle, Prompting};
 use fleetune_shared::result_check::is_json_answer;
@@ -124,6 +126,14 @@ pub(super) struct Item {
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
     pub(super) images: Vec<(Image, Value)>,
     pub(super) expected: Option<Expected>,
+    /// Calls in that answer, which alone decide its verdict.
+    pub(super) calls: Option<ExpectedCalls>,
+    /// Other turns of its conversation that have calls; see [`Self::into_turns`].
+    pub(super) calling_turns: Vec<CallingTurn>,
+    /// Whether its row offers tools, and has no such turn.
+    pub(super) may_decline: bool,
+    /// Whether it is one of those turns. It then counts only for `exact_match`.
+    pub(super) is_calling_turn: bool,
     /// Text of the answer as training renders it, with its white space.
     pub(super) taught_text: Option<String>,
     /// Whether it has a loss, and no cell that grades its answer.
@@ -163,6 +173,7 @@ impl Item {
             TaskRow::Unasked => return Ok(Self { is_unasked: true, ..Self::default() }),
             TaskRow::Asked(asked, grades) => (asked, grades),
         };
+        let calling_turns = reader.calling_turns(&asked);
         let AskedRow {
             question,
             answer,
@@ -214,12 +225,56 @@ impl Item {
         if item.texts.is_none() && item.question.is_none() {
             return Err("the row has no question as text or messages".into());
         }
+        if let Some(Expected::Message(message)) =
+            item.expected.as_ref().filter(|_| reader.compares_calls())
+        {
+            item.calls = ExpectedCalls::of(message, &item.columns);
+        }
+        if item.is_training_row {
+            let offers_tools = matches!(&item.question, Some(Question::Chat(it)) if it.has_tools());
+            item.may_decline = offers_tools && calling_turns.is_empty() && reader.compares_calls();
+            item.calling_turns = calling_turns;
+        }
         if has_scorers && item.question.is_some() {
             item.is_scored = true;
             let reply = item.expected_reply();
             item.expected_column = reply.and_then(|it| expected_column(row, &item.columns, &it));
         }
         Ok(item)
+    }
+
+    /// Returns a task for each of the row's [`Self::calling_turns`], and then the row itself.
+    pub(super) fn into_turns(mut self) -> Vec<Self> {
+        let turns = std::mem::take(&mut self.calling_turns).into_iter().zip(1..);
+        let task = |(CallingTurn { question, answer, example, prompt_id }, number): (
+            CallingTurn,
+            usize,
+        )| Self {
+            place: format!("{}, turn {number} with calls", self.place),
+            position: self.position,
+            hash: format!("{}-{number}", self.hash),
+            images: self.images.iter().take(images_of(&question).len()).cloned().collect(),
+            texts: Some(Texts::Example(example)),
+            question: Some(question),
+            calls: ExpectedCalls::of_turn(&answer, &self.columns),
+            prompt_id: Some(prompt_id.into()),
+            expected: Some(Expected::Message(answer)),
+            is_calling_turn: true,
+            is_training_row: true,
+            ..Self::default()
+        };
+        let mut all = Vec::from_iter(turns.map(task));
+        all.push(self);
+        all
+    }
+
+    /// Returns whether the row expects a sentence or more, and no label, call or JSON.
+    pub(super) fn expects_sentences(&self) -> bool {
+        let markup = Markup { reasoning: Some(ReasoningMarks::Think), ..Markup::default() };
+        let is_sentence = |text: &String| text.trim_end().ends_with(SENTENCE_ENDS);
+        self.calls.is_none()
+            && (self.expects_free_text(markup)
+                || self.accepted_texts(markup).iter().any(is_sentence))
     }
 
     /// Returns the message that the row teaches or expects. Several accepted texts are a list in its
@@ -346,7 +401,9 @@ impl Item {
     pub(super) fn expects_free_text(&self, markup: Markup) -> bool {
         let Some(Expected::Message(message)) = &self.expected else { return false };
         let reply = Reply::of_message(message, markup);
-        reply.tool_calls().is_empty()
+        self.calls.is_none()
+            && !self.is_calling_turn
+            && reply.tool_calls().is_empty()
             && !Classes::can_have(reply.content.trim())
             && !is_json_answer(&reply.content)
     }

@@ -11,6 +11,7 @@ use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::job_folder::encoder_beside;
 use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
+use fleetune_shared::recipe::settings::tools::ToolSettings;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use serde::de::DeserializeOwned;
@@ -46,7 +47,9 @@ pub fn write_option_files(
 /// If the hashes cannot be read or written.
 pub fn write_learned_among(weights: &Path, tasks: &TaskSet, folder: &Path) -> Result<PathBuf> {
     let trained = TrainedPrompts::read([weights])?;
-    let learned = Vec::from_iter(tasks.row_ids.all().filter(|id| trained.has(*id)));
+    let as_written = tasks.prompts_as_written()?.into_iter().map(|it| it.1);
+    let learned =
+        Vec::from_iter(tasks.row_ids.all().chain(as_written).filter(|id| trained.has(*id)));
     // The evaluator knows a text with held-out blocks by its having both hashes.
     trained.among(learned.into_iter().flat_map(|id| [id, id.held_out()])).write(folder)?;
     Ok(folder.join(TRAINED_PROMPTS_FILE))
@@ -106,7 +109,9 @@ fn read_options(path: &Path, edition: Edition) -> Result<EvalOptions> {
     }
     let options: EvalOptions = serde_json::from_value(content)
         .map_err(|error| EngineError::input(format!("{}: {error}", EvalOptions::FILE)))?;
-    Ok(EvalOptions { edition, ..options })
+    let has_python_types = edition.has_python_types();
+    let tools = options.tools.map(|it| ToolSettings { has_python_types, ..it });
+    Ok(EvalOptions { edition, tools, ..options })
 }
 
 fn write(folder: &Path, name: &str, content: &Value) -> Result<PathBuf> {

@@ -153,10 +153,14 @@ impl Measurement<'_> {
                 }
             }
             let Some((response, probability)) = response else { continue };
-            let verdict = item
-                .expected
-                .as_ref()
-                .map(|it| Verdict::of(it, &response.reply, self.codec.markup(), &learnable));
+            let verdict = item.expected.as_ref().map(|it| {
+                Verdict::of(
+                    (it, item.calls.as_ref()),
+                    &response.reply,
+                    self.codec.markup(),
+                    &learnable,
+                )
+            });
             let verdict = verdict.transpose()?;
             let is_correct = match &verdict {
                 Some(verdict) if item.is_judged() => Some(verdict.is_correct),

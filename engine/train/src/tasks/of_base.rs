@@ -25,8 +25,7 @@ pub fn leave_out_learned(
     options: &mut EvalOptions,
 ) -> Result<()> {
     let prompts = TrainedPrompts::read([folder])?;
-    leave_out(&TaskSet::preview(test, trained, options)?, |id| prompts.has(id), options);
-    Ok(())
+    leave_out(&TaskSet::preview(test, trained, options)?, |id| prompts.has(id), options)
 }
 
 /// Leaves out the rows of `test` that a training will learn from these files.
@@ -53,15 +52,22 @@ pub fn leave_out_planned(
             Ok(Next::Row)
         })?;
     }
-    leave_out(&tasks, |id| found.contains(&id), options);
-    Ok(())
+    leave_out(&tasks, |id| found.contains(&id), options)
 }
 
-fn leave_out(tasks: &TaskSet, is_trained: impl Fn(PromptId) -> bool, options: &mut EvalOptions) {
-    let positions = tasks.positions_of(is_trained);
+fn leave_out(
+    tasks: &TaskSet,
+    is_trained: impl Fn(PromptId) -> bool,
+    options: &mut EvalOptions,
+) -> Result<()> {
+    let mut positions = tasks.positions_of(&is_trained);
+    positions.extend(
+        tasks.prompts_as_written()?.into_iter().filter(|it| is_trained(it.1)).map(|it| it.0),
+    );
     if options.leaves_out_trained_rows() && tasks.has_rows_besides(&positions) {
         options.rows_of_training = positions;
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use fleetune_data::encoding::empty_prompts::EmptyPrompts;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::format::CallText;
 use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::mixture::sample;
@@ -180,6 +181,22 @@ impl TaskSet {
         Self::read_by(path, RowReader::new(&prompting, true)?, &prompting, options, BTreeSet::new())
     }
 
+    /// Returns the prompts of its rows for a model that keeps the text of calls, each after the place of its row. A
+    /// preview cannot tell whether its model does.
+    pub(super) fn prompts_as_written(&self) -> Result<Vec<(usize, PromptId)>> {
+        let mut found = Vec::new();
+        if self.survey.has_calls() {
+            let reader = self.reader.clone().with_call_text(CallText::Kept);
+            // A row that is invalid as it is written was not learned so.
+            let read = |row: &Row| Ok(Item::read(&reader, row, self.scoring).unwrap_or_default());
+            self.source.for_each(read, |item| {
+                found.extend(item.ids().into_iter().map(|id| (item.position, id)));
+                Ok(())
+            })?;
+        }
+        Ok(found)
+    }
+
     /// Reads a file for a `format` that has the options already.
     pub(super) fn read(path: &Path, format: &ModelFormat, options: &EvalOptions) -> Result<Self> {
         Self::read_without(path, format, options, BTreeSet::new())
@@ -244,9 +261,11 @@ impl TaskSet {
             (options.eval_scorers().iter().filter_map(own_column))
                 .filter(|_| options.limit_follows_answers),
         );
-        let mut notes = source.for_each(read, |mut item| {
+        let mut add = |mut item: Item| {
             item.own_reference = item.longest_reference(&own_columns);
-            if let Some(prompt) = item.prompt_id
+            if let Some(prompt) = item.prompt_id.filter(|_| item.is_calling_turn) {
+                row_ids.push_turn(prompt.written);
+            } else if let Some(prompt) = item.prompt_id
                 && (has_rewards || item.check_graded().is_ok())
             {
                 row_ids.push(prompt, item.images.iter().map(|it| PromptId::of_image(&it.0)));
@@ -257,6 +276,9 @@ impl TaskSet {
             asked.extend(shared.map(|prompt| (prompt, survey.rows, item.answer_tokens_max())));
             has_tool_turns |= options.tools().is_some() && item.has_tool_turns();
             survey.add(item);
+        };
+        let mut notes = source.for_each(read, |row| {
+            row.into_turns().into_iter().for_each(&mut add);
             Ok(())
         })?;
         survey.forget_ids_and_splits(&splits);
@@ -361,7 +383,7 @@ impl TaskSet {
 
     /// Returns the number of its rows, with the trained ones that are left out.
     pub(super) fn rows_read(&self) -> usize {
-        self.survey.rows + self.source.trained.len()
+        self.survey.rows_of_file() + self.source.trained.len()
     }
 
     /// Returns the limit of its rows, if it has that many.
@@ -383,7 +405,7 @@ impl TaskSet {
     pub(super) fn for_each(&self, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
         let mut digest = blake3::Hasher::new();
         let mut index = 0;
-        let hash_and_take = |mut item: Item| {
+        let mut hash_and_take = |mut item: Item| {
             if self.repeats.later_rows > 0 {
                 item.repeat = item.shared_prompt().and_then(|it| self.repeats.at(index, it));
             }
@@ -398,7 +420,8 @@ impl TaskSet {
             item.classes = self.classes.as_ref().and_then(|classes| classes.choices_of(&item));
             take(item)
         };
-        self.source.for_each(|row| Item::read(&self.reader, row, self.scoring), hash_and_take)?;
+        let take_turns = |row: Item| row.into_turns().into_iter().try_for_each(&mut hash_and_take);
+        self.source.for_each(|row| Item::read(&self.reader, row, self.scoring), take_turns)?;
         self.require_rows(digest.finalize())
     }
 

@@ -85,6 +85,9 @@ impl ScorerReferences {
     }
 
     fn in_row(&self, item: &Item) -> Result<Option<References>> {
+        if item.is_calling_turn {
+            return Ok(None);
+        }
         let expected = without_reasoning(&expected_of(item), self.markup);
         item.references(&self.score, &expected).map_err(EngineError::input).map_err(at(item))
     }
@@ -138,7 +141,7 @@ fn survey_of<'a>(
         return Ok(survey);
     }
     tasks.for_each(|mut item| {
-        if item.question.is_none() {
+        if item.question.is_none() || item.is_calling_turn {
             return Ok(());
         }
         item.columns.extend(item.expected_column.take());

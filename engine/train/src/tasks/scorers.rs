@@ -8,7 +8,7 @@ use fleetune_data::{Markup, ModelFormat, Prompt};
 use fleetune_rewards::Builtins;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::Episode;
-use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use fleetune_shared::{Notice, Recipe, RewardRequest, Scores};
 
 use super::encode::{Encoded, at};
@@ -44,7 +44,7 @@ pub(super) fn check_numbers(tasks: &TaskSet, options: &EvalOptions) -> Result<()
     }
     let mut references = References::default();
     tasks.for_each(|item| {
-        if item.question.is_some() {
+        if item.question.is_some() && !item.is_calling_turn {
             let row = scored_row(&item, &tasks.survey.scored_columns);
             for scorer in &scorers {
                 references.add(scorer, &row, &item.place, true);
@@ -82,7 +82,7 @@ pub(crate) fn try_scorers(
         }
         Ok(())
     })?;
-    if prompts.is_empty() && limit != Some(tasks.survey.rows) {
+    if prompts.is_empty() && limit != Some(tasks.survey.rows_of_file()) {
         return Err(EngineError::input(
             "`scorers` need prompts to answer, and the validation rows have only texts or tokens; \
              name rows with questions in `eval_tasks`",
@@ -104,7 +104,7 @@ impl Scored {
     fn of_texts(
         by: &ScorerReferences,
         tasks: &[Encoded],
-        answers: &[Answered],
+        answers: &[&Answered],
         request: &RewardRequest,
     ) -> Result<Self> {
         let (mut scores, mut counts) = (Scores::new(), Vec::new());
@@ -123,7 +123,7 @@ impl Scored {
     fn of_embeddings(
         (by, encoder): (&ScorerReferences, &EncoderScorer),
         tasks: &[Encoded],
-        answers: &[Answered],
+        answers: &[&Answered],
         request: &RewardRequest,
         observer: &mut dyn Observer,
     ) -> Result<Self, Halt> {
@@ -166,11 +166,13 @@ impl Scorers {
             response.reply.reward_input(prompt, columns, response.ids.clone())
         };
         let reply = |it: &Answered| without_reasoning(&expected_of(&tasks[it.task].item), markup);
-        for batch in answers.chunks(BATCH) {
+        // The columns of a row are about its last answer, so its other turns get only their verdicts.
+        let is_turn = |it: &Answered| tasks[it.task].item.is_calling_turn;
+        for batch in Vec::from_iter(answers.iter().filter(|it| !is_turn(it))).chunks(BATCH) {
             Halt::if_requested(observer)?;
-            let answers = batch.iter().map(answer).collect();
             let verdicts = batch.iter().map(|it| it.is_correct.map(f64::from));
-            let expected = Vec::from_iter(batch.iter().map(reply));
+            let answers = batch.iter().copied().map(answer).collect();
+            let expected = Vec::from_iter(batch.iter().copied().map(reply));
             let request =
                 RewardRequest { step, steps_total, answers, expected, ..RewardRequest::default() };
             let mut texts = Vec::new();
@@ -190,6 +192,13 @@ impl Scorers {
                     Some(own) => scored.counts.append(&mut own.counts),
                     None => scored.counts.resize(scored.scores.len(), None),
                 }
+            }
+        }
+        for (at, turn) in answers.iter().enumerate().filter(|(_, it)| is_turn(it)) {
+            for (scored, scorer) in all.iter_mut().zip(self.0.scorers()) {
+                let verdict = turn.is_correct.filter(|_| scorer.kind == ScorerKind::Verdict);
+                scored.scores.insert(at, verdict.map(f64::from));
+                scored.counts.insert(at, None);
             }
         }
         Ok(all)

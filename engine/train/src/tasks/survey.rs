@@ -6,6 +6,7 @@ use fleetune_data::column_names::is_id_column;
 use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_shared::Notice;
 use fleetune_shared::abridge::abridged;
+use fleetune_shared::calls::ExpectedCalls;
 use fleetune_shared::labels::Label;
 use fleetune_shared::recipe::RowLayout;
 
@@ -44,6 +45,11 @@ pub(super) struct Survey {
     /// Columns beside a `text` that is measured alone.
     beside_text: BTreeSet<String>,
     training_answers: usize,
+    /// Number of the tasks that expect calls, and of those among them that are further turns of a row.
+    calling: usize,
+    calling_turns: usize,
+    /// Number of the training rows that expect sentences.
+    with_sentences: usize,
     /// Number of shortened prompts.
     shortened: usize,
     /// Limit of the first of them in tokens, and its place.
@@ -84,6 +90,13 @@ impl Survey {
         self.answer_tokens_max = self.answer_tokens_max.max(item.answer_tokens_max());
         self.has_images |= !item.images.is_empty();
         self.has_questions |= item.question.is_some() || item.choices().is_some();
+        self.calling += usize::from(item.calls.is_some() || item.is_calling_turn);
+        if item.is_calling_turn {
+            self.calling_turns += 1;
+            return;
+        }
+        self.with_sentences +=
+            usize::from(item.is_training_row && !item.may_decline && item.expects_sentences());
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
         self.training_answers +=
             usize::from(item.expected.is_some() && item.is_training_row && !item.is_scored);
@@ -158,9 +171,27 @@ impl Survey {
         )))
     }
 
-    /// Leaves a training row only its loss and its scores if it expects no answer, or if other rows do.
-    pub(super) fn restrict(&self, item: Item) -> Item {
-        if item.is_training_row && (self.has_graded_questions || item.expected.is_none()) {
+    /// Returns whether any task expects a call.
+    pub(super) fn has_calls(&self) -> bool {
+        self.calling > 0
+    }
+
+    /// Returns the number of the rows that the tasks come from.
+    pub(super) fn rows_of_file(&self) -> usize {
+        self.rows - self.calling_turns
+    }
+
+    /// Leaves a training row only its loss and its scores if it expects no answer, or if other rows do. Beside calls,
+    /// that also holds for sentences, which hardly any reply repeats, and which would hide the share of right calls.
+    /// A row that answers in sentences although it has tools expects only that no call is made.
+    pub(super) fn restrict(&self, mut item: Item) -> Item {
+        if self.calling > 0 && item.may_decline && item.expects_sentences() {
+            item.calls = Some(ExpectedCalls::default());
+        }
+        let is_unjudged = self.has_graded_questions
+            || item.expected.is_none()
+            || self.calling > 0 && item.expects_sentences();
+        if item.is_training_row && !item.is_calling_turn && is_unjudged {
             if item.is_scored {
                 return Item { is_only_scored: true, ..item };
             }
@@ -211,11 +242,25 @@ impl Survey {
         }
         notes.extend(self.unlabelled_fault().map(|it| Notice::warning(it).to_string()));
         notes.extend(self.untaught_warning().map(|it| it.to_string()));
+        if self.calling_turns > 0 {
+            notes.push(format!(
+                "conversations are asked at each of their calls, which adds to the rows: {}",
+                self.calling_turns
+            ));
+        }
+        if self.calling > 0 && self.with_sentences > 0 && !self.has_graded_questions {
+            notes.push(format!(
+                "`exact_match` covers calls and short answers; rows that end in sentences, which count for \
+                 the loss: {}",
+                self.with_sentences
+            ));
+        }
         if self.has_graded_questions && self.training_answers > 0 {
             notes.push(format!(
                 "rows in a training format that count only for the loss: {}; `exact_match` \
-                 covers only the rows with a column `answer` or `pattern`",
-                self.training_answers
+                 covers only the rows with a column `answer` or `pattern`{}",
+                self.training_answers,
+                if self.calling_turns > 0 { ", and the calls inside conversations" } else { "" }
             ));
         }
         notes

@@ -2,8 +2,9 @@
 
 use fleetune_data::{Markup, Reply};
 use fleetune_model::generate::TextCodec;
+use fleetune_shared::calls::ExpectedCalls;
 use fleetune_shared::labels::{Label, LabelSet};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::item::Expected;
 use crate::Result;
@@ -17,10 +18,10 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    /// Compares calls, and texts as [`Label`]s. Reasoning counts on neither side, and neither does a
-    /// difference that the tokenizer's `normaliser` removes.
+    /// Compares the `calls` that a row expects, or else texts as [`Label`]s. Reasoning counts on neither side, and
+    /// neither does a difference that the tokenizer's `normaliser` removes.
     pub(super) fn of(
-        expected: &Expected,
+        (expected, calls): (&Expected, Option<&ExpectedCalls>),
         reply: &Reply,
         markup: Markup,
         normaliser: &dyn Fn(&str) -> Result<String>,
@@ -38,12 +39,16 @@ impl Verdict {
             Expected::Message(message) => {
                 let right = Reply::of_message(message, markup);
                 let (text, expected_calls) = (right.content.trim(), right.tool_calls());
-                let wanted = label(text)?;
-                let has_parts =
-                    label(&reply.content)? == wanted && reply.tool_calls() == expected_calls;
-                // A row can spell its calls as text.
-                let has_text = expected_calls.is_empty() && label(&reply.raw)? == wanted;
-                Self { expected: text.into(), expected_calls, is_correct: has_parts || has_text }
+                let is_correct = if let Some(calls) = calls {
+                    calls.are_made(&reply.tool_calls(), &reply.content)
+                } else {
+                    let wanted = label(text)?;
+                    let has_parts =
+                        label(&reply.content)? == wanted && reply.tool_calls() == expected_calls;
+                    // A row can spell its calls as text.
+                    has_parts || expected_calls.is_empty() && label(&reply.raw)? == wanted
+                };
+                Self { expected: text.into(), expected_calls, is_correct }
             }
             Expected::AnyOf(texts) => {
                 let said = label(&reply.content)?;
@@ -68,7 +73,8 @@ impl Verdict {
 pub(crate) fn is_right_reply(expected: &Reply, reply: &Reply, codec: &TextCodec) -> Result<bool> {
     let message = json!({"content": expected.content, "tool_calls": expected.tool_calls()});
     let learnable = |text: &str| Ok(codec.tokenizer().normalised(text)?);
-    Ok(Verdict::of(&Expected::Message(message), reply, codec.markup(), &learnable)?.is_correct)
+    let (calls, expected) = (ExpectedCalls::of(&message, &Map::new()), Expected::Message(message));
+    Ok(Verdict::of((&expected, calls.as_ref()), reply, codec.markup(), &learnable)?.is_correct)
 }
 
 #[cfg(test)]
@@ -86,7 +92,8 @@ mod tests {
             (json!({"content": ""}), false),
         ] {
             let reply = Reply::of_message(&said, Markup::default());
-            let verdict = Verdict::of(&expected, &reply, Markup::default(), &|it| Ok(it.into()));
+            let verdict =
+                Verdict::of((&expected, None), &reply, Markup::default(), &|it| Ok(it.into()));
             assert_eq!(verdict.unwrap().is_correct, is_correct, "{said}");
         }
     }
@@ -110,7 +117,9 @@ mod tests {
         ] {
             let is_correct = |said: &str| {
                 let reply = Reply::plain(said);
-                Verdict::of(&expected, &reply, Markup::default(), &normaliser).unwrap().is_correct
+                Verdict::of((&expected, None), &reply, Markup::default(), &normaliser)
+                    .unwrap()
+                    .is_correct
             };
             assert!(is_correct(right) && !is_correct(wrong), "{expected:?}");
         }

@@ -1,7 +1,8 @@
 //! F1 over the leaves of two JSON values. A leaf is a scalar or an empty list or object, with its
 //! path of keys and positions. The parser refuses 128 levels, which bounds the recursion.
 
-use serde_json::{Deserializer, Number, Value};
+use fleetune_spec::calls::is_same_number;
+use serde_json::{Deserializer, Value};
 
 use super::overlap::Overlap;
 
@@ -42,14 +43,7 @@ fn shared_leaves(reply: &Value, reference: &Value) -> usize {
         (Value::Object(a), Value::Object(b)) if !a.is_empty() => {
             a.iter().filter_map(|(key, a)| Some(shared_leaves(a, b.get(key)?))).sum()
         }
-        (Value::Number(a), Value::Number(b)) => {
-            usize::from(a.as_f64() == b.as_f64() && whole_part(a) == whole_part(b))
-        }
+        (Value::Number(a), Value::Number(b)) => usize::from(is_same_number(a, b)),
         _ => usize::from(reply == reference),
     }
-}
-
-/// Tells apart the 64-bit integers that round to one float.
-fn whole_part(number: &Number) -> Option<i128> {
-    number.as_i128().or_else(|| Some(number.as_f64()? as i128))
 }

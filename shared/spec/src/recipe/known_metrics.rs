@@ -168,7 +168,7 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         scope: "`grpo`, `rloo` and `generate` report these if they have `tools` or an `environment_factory`. Any validation that answers with tools reports them with the prefix `eval_`.",
         metrics: &[
             neutral(&["tools/call_frequency"], "Mean number of calls in a completion."),
-            lower(&["tools/failure_frequency"], "Share of the calls that raised an exception, exceeded their time or named no tool; 0 without any call."),
+            lower(&["tools/failure_frequency"], "Share of the calls that were malformed, raised an exception, exceeded their time or named no tool; 0 without any call."),
             neutral(&["tools/turns"], "Mean number of the model's turns in a completion."),
             lower(&["tools/unanswered_ratio"], "Share of the completions whose last calls got no results, because of `max_tool_calling_iterations` or the limit of tokens."),
         ],

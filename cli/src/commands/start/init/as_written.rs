@@ -2,7 +2,7 @@
 //! that the user's keys or an adapter describe.
 
 use fleetune_data::column_names::ExamplePart;
-use fleetune_data::{RowReader, question_and_answer};
+use fleetune_data::{RowReader, part_in_layout_of_calls, question_and_answer};
 use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeKeys, RowLayout};
 use serde_json::json;
 
@@ -132,7 +132,9 @@ fn reads_column(reader: &RowReader, row: &Row, column: &Column) -> Option<bool> 
 
 fn usage(column: &Column, layout: &RowLayout, reader: &RowReader) -> (Role, &'static str) {
     let Some(row) = &column.example else { return (Role::LeftOut, "empty") };
-    let named = named_role(column, layout);
+    let of_calls = part_in_layout_of_calls(row, &column.name);
+    let of_calls = of_calls.map(|it| (role_of(it), "data sets of calls have this column"));
+    let named = named_role(column, layout).or(of_calls);
     // A reader does not report the unread columns of a generated row if they describe or repeat its example.
     let mut row = Row::clone(row);
     if row.contains_key(FINISH_REASON)
@@ -153,17 +155,19 @@ fn usage(column: &Column, layout: &RowLayout, reader: &RowReader) -> (Role, &'st
     }
 }
 
+fn role_of(part: ExamplePart) -> Role {
+    match part {
+        ExamplePart::Prompt => Role::Prompt,
+        ExamplePart::Answer => Role::Answer,
+        ExamplePart::Whole => Role::Conversation,
+    }
+}
+
 fn named_role(column: &Column, layout: &RowLayout) -> Option<(Role, &'static str)> {
     let is_in = |template: &Option<String>| {
         template.as_ref().is_some_and(|it| words::is_in_template(&column.name, it))
     };
-    let standard = |name: &str| {
-        ExamplePart::of_column(name).map(|part| match part {
-            ExamplePart::Prompt => Role::Prompt,
-            ExamplePart::Answer => Role::Answer,
-            ExamplePart::Whole => Role::Conversation,
-        })
-    };
+    let standard = |name: &str| ExamplePart::of_column(name).map(role_of);
     let renamed = layout.dataset_columns.iter().find(|(_, name)| words::key(name) == column.key());
     if is_in(&layout.prompt_template) {
         Some((Role::Prompt, "`prompt_template` reads it"))

@@ -68,13 +68,14 @@ impl LearnableTokens {
     /// Returns the format in which exactly these tokens are text.
     #[must_use]
     pub fn apply(&self, format: ModelFormat) -> ModelFormat {
-        let ModelFormat { tokenizer, mut prompting, tools } = format;
+        let ModelFormat { tokenizer, mut prompting, tools, call_text } = format;
         let ids: BTreeSet<u32> = self.named.iter().chain(&self.candidates).copied().collect();
         prompting.text_tokens = ids.into_iter().filter_map(|id| tokenizer.token(id)).collect();
         ModelFormat {
             tokenizer: tokenizer.with_text_tokens(prompting.text_tokens.clone()),
             prompting,
             tools,
+            call_text,
         }
     }
 }

@@ -20,6 +20,7 @@ use serde_json::Value;
 pub use self::save::FormatFiles;
 use super::template::ChatTemplate;
 use super::tokenizer::{TEMPLATE_BYTES_MAX, Tokenizer};
+use crate::format::CallText;
 use crate::{Result, file};
 
 /// A tokenizer with its chat template, and the way in which the model is asked.
@@ -29,12 +30,14 @@ pub struct ModelFormat {
     prompting: SavedPrompting,
     /// Schemas of the tools that a run has started, which rows without a `tools` column get.
     tools: Option<Arc<[Value]>>,
+    call_text: CallText,
 }
 
 /// Takes the format that was saved beside a tokenizer.
 impl From<Tokenizer> for ModelFormat {
     fn from(tokenizer: Tokenizer) -> Self {
-        Self { prompting: tokenizer.saved_prompting().clone(), tokenizer, tools: None }
+        let prompting = tokenizer.saved_prompting().clone();
+        Self { call_text: CallText::of(&prompting), prompting, tokenizer, tools: None }
     }
 }
 
@@ -101,7 +104,8 @@ impl ModelFormat {
         // The tokenizer has already inherited those that suit its template.
         let text_tokens = prompting.text_tokens.clone();
         let prompting = SavedPrompting { text_tokens, ..prompting.over(&self.prompting) };
-        Ok(Self { tokenizer, prompting, tools: self.tools.clone() })
+        let call_text = CallText::of(&prompting);
+        Ok(Self { tokenizer, prompting, tools: self.tools.clone(), call_text })
     }
 
     /// Returns the format with the template and the prompt keys of a recipe.
@@ -192,7 +196,7 @@ impl ModelFormat {
     #[must_use]
     pub fn with_tools(mut self, schemas: &[Value]) -> Self {
         self.prompting.tools = Some(schemas.into());
-        Self { tools: Some(schemas.into()), ..self }
+        Self { tools: Some(schemas.into()), call_text: CallText::Read, ..self }
     }
 
     /// Returns the format of a run whose rows list tools, so that its saved template writes them.
@@ -200,6 +204,24 @@ impl ModelFormat {
     pub fn with_tools_of_rows(mut self) -> Self {
         self.prompting.tools.get_or_insert_default();
         self
+    }
+
+    /// Returns what evaluations do with the calls and schemas in the texts of rows.
+    #[must_use]
+    pub fn call_text(&self) -> CallText {
+        self.call_text
+    }
+
+    /// Returns the format with another [`Self::call_text`].
+    #[must_use]
+    pub fn with_call_text(self, call_text: CallText) -> Self {
+        Self { call_text, ..self }
+    }
+
+    /// Returns the format of a run with the [`Self::call_text`] that its result will have.
+    #[must_use]
+    pub fn reading_as_saved(self) -> Self {
+        Self { call_text: CallText::of(&self.prompting), ..self }
     }
 
     /// Returns the format of a run without tools, whose result saves no inherited schemas.

@@ -28,5 +28,6 @@ pub use parser::{ReplyParser, ReplyStart};
 pub use parts::{ReplyParts, ToolCall};
 pub use reader::ReplyReader;
 pub use stop::StopMatcher;
+pub(crate) use syntax::calls_in;
 pub use tool_calls::{Parsed, ToolCallParser};
 pub use whole::Reply;

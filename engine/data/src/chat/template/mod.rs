@@ -46,6 +46,7 @@ use self::renderer::Renderer;
 pub(crate) use self::reshape::{functions, reasoning_and_reply};
 pub(crate) use self::row::{RowFault, RowTemplate, RowText};
 use self::sandbox::Sandbox;
+pub(crate) use self::tools::RESULT;
 use super::conversation::{Conversation, Message, Role};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;

@@ -69,7 +69,7 @@ pub(super) fn fill_content(message: &mut Value, traits: TemplateTraits, keeps_re
 
 /// Iterates over the functions of `tool_calls` or of `tools`.
 pub(crate) fn functions(calls: &Value) -> impl Iterator<Item = &Value> {
-    calls.as_array().into_iter().flatten().map(|call| call.get("function").unwrap_or(call))
+    calls.as_array().into_iter().flatten().map(fleetune_spec::calls::function_of)
 }
 
 pub(super) fn append_calls(text: &mut String, calls: &Value, syntax: CallSyntax, floats: Floats) {

@@ -11,7 +11,7 @@ use crate::chat::conversation::{Conversation, Message, REASONING_KEYS, Role};
 use crate::chat::tool_results::order_results;
 use crate::stored::ResultOrder;
 
-pub(super) const RESULT: [&str; 2] = ["<tool_response>", "</tool_response>"];
+pub(crate) const RESULT: [&str; 2] = ["<tool_response>", "</tool_response>"];
 
 impl TemplateTraits {
     /// Returns the markup with the notation of calls that a prompt asks for.

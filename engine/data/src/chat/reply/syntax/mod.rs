@@ -10,8 +10,8 @@ use std::borrow::Cow;
 use serde_json::{Map, Value};
 
 use super::ToolCall;
-use crate::chat::reply::function::{Function, find};
-use crate::chat::template::CallSyntax;
+use crate::chat::reply::function::{Function, any_other, find};
+use crate::chat::template::{CallSyntax, functions};
 
 /// Reads calls in the notation `syntax`. JSON is valid in every notation.
 pub(super) fn calls(
@@ -28,6 +28,12 @@ pub(super) fn calls(
     };
     let calls = calls.or_else(|| json_calls(&serde_json::from_str(text).ok()?, functions));
     calls.filter(|calls| !calls.is_empty())
+}
+
+/// Reads the calls that a row spells out. A plain name need not be among its `tools`.
+pub(crate) fn calls_in(syntax: CallSyntax, text: &str, tools: &Value) -> Option<Vec<ToolCall>> {
+    let known = functions(tools).filter_map(Function::of);
+    calls(syntax, text, &Vec::from_iter(known.chain([any_other()])))
 }
 
 /// Reads `{"name": …, "arguments": …}`, or a list of these that is not empty.
