@@ -91,7 +91,8 @@ async fn register_result(
     for alias in stage.aliases.clone() {
         decisions.push(match &stage.gate {
             Some(gate) => {
-                gated(coordinator, &caller, candidate, (alias, gate.from), tests.clone()).await?
+                let tests = (tests.clone(), stage.goal.clone());
+                gated(coordinator, &caller, candidate, (alias, gate.from), tests).await?
             }
             None => {
                 by_stored_tests(coordinator, &caller, candidate, alias, stage.goal.clone()).await?

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_scheduler::compare::comparable::EvaluationJob;
 use fleetune_scheduler::registry::evaluations::is_test_of;
-use fleetune_scheduler::registry::gate::{Criterion, Tested, kept_test, paired_test};
+use fleetune_scheduler::registry::gate::{Criterion, Tested, first_test, kept_test, paired_test};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::{Command, Refusal};
@@ -44,7 +44,8 @@ pub(crate) async fn promote(
         let (_, found) = Registry::of(state).find(&version.into()).map_err(Error::Unready)?;
         Ok::<_, Error>(found.clone())
     })?;
-    let decision = gated(coordinator, caller, (&name, &candidate), (alias, from), tests).await?;
+    let decision =
+        gated(coordinator, caller, (&name, &candidate), (alias, from), (tests, None)).await?;
     let now = || {
         coordinator.state(|state| Registry::of(state).promotion(&name, number, decision.clone()))
     };
@@ -68,19 +69,24 @@ pub(crate) async fn promote(
     Ok(promotion)
 }
 
-/// Tests a candidate against the version `from`, by the evaluations that a gate names.
+/// Tests a candidate against the version `from`, by the evaluations that a gate names. `goal` applies without any.
 pub(super) async fn gated(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     (name, candidate): (&ModelName, &ModelVersion),
     (alias, from): (Alias, Option<u64>),
-    pairs: Vec<GateJobs>,
+    (pairs, goal): (Vec<GateJobs>, Option<ScoreGoal>),
 ) -> Result<GateDecision, Error> {
     let incumbent =
         coordinator.state(|state| Registry::of(state).model(name).ok()?.version(from?).cloned());
     // Either the alias is new, or it has moved away from a removed version, which the state notices.
     let Some(incumbent) = incumbent else {
-        return Ok(GateDecision { alias, from, tests: Vec::new() });
+        let failed = first_test(&Criterion::of(goal, [candidate; 2]), &candidate.tests);
+        return Ok(GateDecision {
+            alias,
+            from,
+            tests: Vec::from_iter(failed.filter(|_| from.is_none())),
+        });
     };
     let version = candidate.clone();
     let read = move |views: &Views<'_>| -> Result<Vec<_>, Error> {

@@ -108,6 +108,24 @@ pub fn kept_test(criterion: &Criterion, [new, old]: [&TestScores; 2]) -> Option<
     Some(judged(GateDemand::NotKnownWorse, new.rows_name.clone(), jobs, found))
 }
 
+/// Returns a failed test for the first version of an alias, if it scores 0 in all its `kept` tests. It has no rival,
+/// but is known to be of no use.
+#[must_use]
+pub fn first_test(criterion: &Criterion, kept: &[TestScores]) -> Option<GateTest> {
+    let failed = |test: &TestScores| {
+        let score = test.main.as_ref()?.name();
+        let is_zero = *test.values.get(score)? == 0.0
+            && criterion.direction(score) == Ok(SweepGoal::Maximize);
+        let why = format!(
+            "no version has the alias, and this one has 0 in {score}; check its training, and its answers"
+        );
+        is_zero.then(|| {
+            judged(GateDemand::Better, test.rows_name.clone(), [test.evaluation; 2], Err(why))
+        })
+    };
+    kept.iter().map(failed).collect::<Option<Vec<_>>>()?.pop()
+}
+
 /// Returns the test of a demand on the file `data`, for the change or the obstacle that was `found`.
 fn judged(
     demand: GateDemand,
@@ -321,6 +339,20 @@ mod tests {
         assert_eq!(passed((None, "a"), 8), Some(false));
         assert_eq!(passed((Some("b"), "b"), 8), None);
         assert_eq!(passed((Some("a"), "a"), 64), None);
+    }
+
+    #[test]
+    fn a_first_version_fails_only_if_it_scores_zero_everywhere() {
+        let fails = |criterion: &Criterion, scores: &[f64]| {
+            let tests = Vec::from_iter(scores.iter().map(|it| kept(*it, (None, "a"), 8)));
+            first_test(criterion, &tests).is_some_and(|it| !it.passed)
+        };
+        let usual = Criterion::default();
+        assert_eq!(
+            [&[0.0, 0.0][..], &[0.0, 0.1], &[]].map(|it| fails(&usual, it)),
+            [true, false, false]
+        );
+        assert!(!fails(&stating([None, Some(Minimize), None]), &[0.0]));
     }
 
     #[test]

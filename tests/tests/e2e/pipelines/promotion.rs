@@ -52,7 +52,8 @@ fn promote(flag: &str) -> String {
 fn a_version_that_is_no_better_is_registered_without_the_alias() {
     let lab = lab_with(GATED);
     lab.recipe("sft", &json!({"seed": 1}));
-    lab.run("pipeline p.yaml --wait", 0, "registered as model:m@1, model:m@prod");
+    lab.run("pipeline p.yaml --wait", 3, "this one has 0 in exact_match");
+    lab.run("model alias m@1 prod", 0, "");
 
     lab.recipe("sft", &json!({"seed": 2}));
     lab.run("pipeline p.yaml --wait", 3, "not better on test.jsonl: exact_match");
@@ -99,7 +100,8 @@ fn a_gate_follows_the_direction_of_the_recipe_and_its_evidence_outlasts_the_jobs
 fn trainings_with_opposite_directions_keep_the_alias() {
     let lab = lab_with(GATED);
     lab.recipe("sft", &with(lower_is_better(1), &json!({"greater_is_better": true})));
-    lab.run("pipeline p.yaml --wait", 0, "model:m@prod");
+    lab.run("pipeline p.yaml --wait", 3, "`prod` is not set");
+    lab.run("model alias m@1 prod", 0, "");
     lab.recipe("sft", &lower_is_better(2));
     let obstacle = "lower `rougeL` is better for the new version, and higher for the present one";
     lab.run("pipeline p.yaml --wait", 3, obstacle);
