@@ -6,7 +6,7 @@ use fleetune_spec::recipe::DataFormat::{
 use serde_json::{Map, Value};
 
 use super::calls::Layout;
-use super::checks::passages::{has_options, is_passage};
+use super::checks::passages::{has_options, is_long_text_beside, is_passage};
 use super::columns::{Columns, names};
 use super::{cells, exchanges, openai_pairs};
 use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of};
@@ -101,7 +101,11 @@ fn keys_for(row: &Map<String, Value>, question: &str, answer: &str) -> String {
     let (asked, learned) =
         if is_chat { ("prompt", "completion") } else { ("instruction", "output") };
     let names = || row.keys().map(String::as_str);
-    let passages = Vec::from_iter(names().filter(|it| is_passage(it, question)));
+    let text = row[question].as_str().unwrap_or_default();
+    let is_long =
+        |name: &str| name != answer && is_long_text_beside(name, &row[name], question, text);
+    let passages = names().filter(|it| is_passage(it, question) || *it != "input" && is_long(it));
+    let passages = Vec::from_iter(passages);
     let options = Vec::from_iter(names().filter(|it| has_options(it, &row[*it], question)));
     let has_input = question != "input" && row.get("input").is_some_and(|it| !is_blank(it));
     let is_text = |name: &str| row[name].is_string() || row[name].is_null();
@@ -130,10 +134,13 @@ pub(super) fn unknown(row: &Map<String, Value>, text_field: &str) -> String {
         (_, Some(only)) if row.len() == 1 && row[only].is_string() => {
             format!("set `dataset_text_field: {only}` to learn it as plain text")
         }
-        _ => {
-            "say which is which, as in `dataset_columns: {instruction: NAME, output: NAME}`, or set \
-             `prompt_template` and `id2label`".into()
-        }
+        (_, Some(only)) if row.len() == 1 && row[only].is_object() => format!(
+            "say which part is which, as in `prompt_template: \"{{{{ {only}.NAME }}}}\"` and \
+             `completion_template: \"{{{{ {only}.NAME }}}}\"`"
+        ),
+        _ => "say which is which, as in `dataset_columns: {instruction: NAME, output: NAME}` with `input: NAME` \
+              for a second text, or set `prompt_template` and `completion_template`"
+            .into(),
     };
     format!(
         "columns are {}, expected `messages`, `conversations`, `prompt` and `completion`, \

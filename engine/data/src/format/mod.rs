@@ -543,7 +543,7 @@ impl Parser {
             self.empty_prompts += u64::from(!filled.images.has_any && has_empty_prompt(&columns));
         }
         if self.rules.settings().mends_rows {
-            self.findings.extend(passages::check(&columns, filled, &self.settings));
+            self.findings.extend(passages::check(&columns, filled, &self.settings, true));
         }
         self.findings.extend(flags::check_parts(&row));
         let of_turns = samples.iter().find_map(|it| flags::check_turns(it, &kind, &self.settings));
@@ -659,8 +659,8 @@ impl Parser {
                     None => Err(detect::unknown(row, text_field)),
                     Some(DataFormat::Preference) => {
                         Err("columns `chosen` and `rejected` are preference \
-                    pairs, which `task: sft` cannot use; give rows with one completion, or set \
-                    `dataset_format` to use the other columns"
+                    pairs, which `task: sft` cannot use; set `task: dpo`, give rows with one completion, or \
+                    set `dataset_format` to use the other columns"
                             .into())
                     }
                     Some(format) => Ok(format),

@@ -101,7 +101,7 @@ impl Parser {
         };
         refuse_media(&row, &columns, filled)?;
         if self.rules.settings().mends_rows {
-            self.findings.extend(passages::check(&columns, filled, &self.settings));
+            self.findings.extend(passages::check(&columns, filled, &self.settings, false));
         }
         let settings = &self.settings;
         columns.unread().filter(|name| !filled.reads(name, settings)).for_each(unread);

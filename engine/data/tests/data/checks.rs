@@ -150,6 +150,7 @@ fn the_first_remedy_for_unknown_columns_is_complete() {
         json!({"question": "Why?", "passage": "At sea.", "answer": "So."}),
         json!({"question": "Why?", "passage": "At sea.", "answer": true}),
         json!({"question": "Why?", "options": "At sea.", "answer": "So."}),
+        json!({"contract": "At sea. ".repeat(30), "question": "Why?", "answer": true}),
         json!({"question": "Why?", "story": "Far.", "choices": ["At sea.", "No."], "answer": 0}),
         json!({"input": [user("Why? At sea.")], "target": "So."}),
         json!({"input": json!([user("Why? At sea.")]).to_string(), "target": "So."}),
@@ -164,6 +165,24 @@ fn the_first_remedy_for_unknown_columns_is_complete() {
 }
 
 #[test]
+fn a_long_text_beside_most_questions_is_not_dropped_unasked() {
+    let (bench, keys) = (Bench::new(), "dataset_columns: {instruction: question, output: answer}");
+    let rows = |name: &str, long_rows: usize| {
+        let text = |i| "At sea. ".repeat(if i < long_rows { 30 } else { 1 });
+        Vec::from_iter(
+            (0..4).map(|i| json!({name: text(i), "question": "Why?", "answer": "So."}).to_string()),
+        )
+        .join("\n")
+    };
+    assert_refusal(
+        bench.load(rows("contract", 3), keys),
+        "does not get the text of column `contract`",
+    );
+    assert_refusal(bench.load(rows("contract", 1), keys), "");
+    assert_refusal(bench.load(rows("long_answer", 4), keys), "");
+}
+
+#[test]
 fn classes_beside_a_text_are_not_dropped_unasked() {
     let bench = Bench::new();
     let rows = |name: &str, values: [&str; 2]| {
@@ -175,11 +194,16 @@ fn classes_beside_a_text_are_not_dropped_unasked() {
         ("spam", ["yes", "No"], "`spam` holds classes"),
         ("label", ["ham", "spam"], "`label` holds classes"),
         ("sentiment", ["2.726", "-1"], "`sentiment` holds scores"),
+        ("stars", ["2", "5"], "`stars` holds classes"),
+        ("token_count", ["2", "5"], ""),
         ("language", ["en", "no"], ""),
         ("source", ["web", "books"], ""),
     ] {
         assert_refusal(bench.load(rows(name, values), ""), part);
     }
+    let several = rows("V", ["2.5", "3"]).replace("\"text\"", "\"A\":3,\"text\"");
+    assert_refusal(bench.load(&several, ""), "`V` holds scores");
+    assert_refusal(bench.load(several.replace("\"A\":3", "\"url\":\"a.org\""), ""), "");
     let text = rows("spam", ["0", "1"]);
     for keys in
         ["dataset_format: text", "dataset_text_field: text", "completion_template: '{{ spam }}'"]

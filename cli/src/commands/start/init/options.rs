@@ -1,5 +1,7 @@
 //! Options of a multiple-choice question: a column for each, or one with their list.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::table::{Column, Table, is_filled, is_nearly_all, nested, text_of};
@@ -18,7 +20,11 @@ pub(super) fn columns(table: &Table) -> Vec<&Column> {
             && ![words::EXPLANATIONS, words::LABELS].iter().any(|list| it.is_named(list))
     };
     let has_question = table.columns.iter().any(is_question);
-    if has_question && single.len() > 1 && single.len() + 2 <= table.columns.len() {
+    // The columns `V`, `A` and `D` are no series.
+    let marks = BTreeSet::from_iter(single.iter().filter_map(|it| words::option_mark(&it.name)));
+    let is_series =
+        marks.iter().zip(marks.iter().skip(1)).all(|(one, next)| *one as u32 + 1 == *next as u32);
+    if has_question && is_series && single.len() > 1 && single.len() + 2 <= table.columns.len() {
         return single;
     }
     table.those(is_list)

@@ -195,7 +195,9 @@ impl<'a> Readings<'a, '_> {
                 || has_messages(it);
             let is_copy = used.iter().any(|whole| contains(whole, it))
                 || used.iter().all(|part| contains(it, part));
-            is_text && !is_copy
+            // Beside pairs, an `output` is the answer from which they were made.
+            let is_answer = format == DataFormat::Preference && it.is_called(words::ANSWERS);
+            is_text && !is_copy && !is_answer
         });
         let mut doubts = Vec::from_iter(rating.map(known::rating_doubt));
         if !unread.is_empty() {

@@ -6,20 +6,22 @@ use fleetune_spec::labels::{Classes, is_fraction};
 use serde_json::{Map, Value};
 
 use super::splits::is_named_for_splits;
-use crate::column_names::{is_id_column, is_named_for_classes, is_spelling_of};
+use crate::column_names::{column_key, is_id_column, is_named_for_classes, is_spelling_of};
 use crate::values::{is_blank, truth};
 
-/// The only column beside the text and its ids, as long as it can hold classes.
+/// Words in the names of numbers that describe a text, and that nobody learns.
+const FACTS: &str = "count counts num n len length size tokens words chars year date time timestamp page line \
+    paragraph chapter section chunk part offset start end position number no nr version weight";
+
+/// The columns beside the text and its ids, as long as all of them can hold classes or scores.
 #[derive(Default)]
-pub(super) struct ClassColumn {
+pub(super) struct ClassColumns {
     is_ruled_out: bool,
-    name: Option<String>,
-    values: BTreeSet<String>,
-    /// Number of its cells that have a value.
-    cells: usize,
+    /// Each name in the order of the row, with its first different values, and the number of cells that have one.
+    columns: Vec<(String, BTreeSet<String>, usize)>,
 }
 
-impl ClassColumn {
+impl ClassColumns {
     pub(super) fn add(&mut self, row: &Map<String, Value>) {
         for (name, cell) in row {
             if self.is_ruled_out {
@@ -30,14 +32,21 @@ impl ClassColumn {
                 continue;
             }
             let value = cell.as_str().map_or_else(|| cell.to_string(), |it| it.trim().to_owned());
-            let is_class = match mark(&value) {
-                Some(_) => true,
-                None => is_named_for_classes(name) && Classes::can_have(&value),
-            };
-            let is_only = self.name.get_or_insert_with(|| name.clone()).as_str() == name.as_str();
-            self.values.insert(value);
-            self.cells += 1;
-            self.is_ruled_out = !is_only || !is_class || self.values.len() > Classes::COUNT_MAX;
+            let is_score = is_number(&value) && !is_fact(name);
+            let is_class = is_named_for_classes(name) && Classes::can_have(&value);
+            let known = self.columns.iter().position(|it| it.0 == *name);
+            // Other columns, such as a URL, show a corpus with its metadata.
+            self.is_ruled_out = !(mark(&value).is_some() || is_score || is_class)
+                || known.is_none() && self.columns.len() == Classes::COUNT_MAX;
+            let at = known.unwrap_or_else(|| {
+                self.columns.push((name.clone(), BTreeSet::new(), 0));
+                self.columns.len() - 1
+            });
+            let (_, values, cells) = &mut self.columns[at];
+            *cells += 1;
+            if values.len() <= Classes::COUNT_MAX {
+                values.insert(value);
+            }
         }
     }
 
@@ -46,25 +55,36 @@ impl ClassColumn {
         self.is_ruled_out = true;
     }
 
-    /// Describes the fault if the column has both marks, or several classes that recur.
+    /// Describes the fault if a column has both marks, several numbers, or several classes that recur.
     pub(super) fn fault(&self) -> Option<String> {
-        let name = self.name.as_ref().filter(|_| !self.is_ruled_out)?;
-        let has = |wanted: bool| self.values.iter().any(|it| mark(it) == Some(wanted));
-        let recur = is_named_for_classes(name) && Classes::are_few(self.values.len(), self.cells);
+        let tells_rows_apart = |(name, values, cells): &&(String, BTreeSet<String>, usize)| {
+            let has = |wanted: bool| values.iter().any(|it| mark(it) == Some(wanted));
+            (has(true) && has(false))
+                || (is_named_for_classes(name) && Classes::are_few(values.len(), *cells))
+                || (values.len() > 1 && !is_fact(name) && values.iter().all(|it| is_number(it)))
+        };
+        let (name, values, _) =
+            self.columns.iter().filter(|_| !self.is_ruled_out).find(tells_rows_apart)?;
         let label = match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             true => format!("`completion_template: \"{{{{ {name} }}}}\"`"),
             false => format!(
                 "`dataset_columns: {{label: \"{name}\"}}` and `completion_template: \"{{{{ label }}}}\"`"
             ),
         };
-        let kind = if self.values.iter().any(|it| is_fraction(it)) { "scores" } else { "classes" };
-        (recur || (has(true) && has(false))).then(|| {
-            format!(
-                "the column `{name}` holds {kind}, which plain text leaves out; to learn it as the \
-                 label of each text, set {label}; to learn only the texts, set `dataset_format: text`"
-            )
-        })
+        let kind = if values.iter().any(|it| is_fraction(it)) { "scores" } else { "classes" };
+        Some(format!(
+            "the column `{name}` holds {kind}, which plain text leaves out; to learn it as the \
+             label of each text, set {label}; to learn only the texts, set `dataset_format: text`"
+        ))
     }
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<f64>().is_ok()
+}
+
+fn is_fact(name: &str) -> bool {
+    column_key(name).split('_').any(|word| FACTS.split_whitespace().any(|it| it == word))
 }
 
 /// Reads a mark that has two values, such as `1` or `no`.

@@ -35,8 +35,8 @@ pub(crate) enum Finding {
     /// This column becomes the system message in place of `system_prompt`.
     OtherSystem(String),
     /// The question is about the text or the options in a column that the layout does not read. That is no fault if the
-    /// text `is_quoted` in the prompt.
-    UnreadPassage { column: String, can_be_input: bool, is_quoted: bool },
+    /// text `is_quoted` in the prompt. Unless the column `is_named` as a passage, only the length of its text shows one.
+    UnreadPassage { column: String, can_be_input: bool, is_quoted: bool, is_named: bool },
     /// This column is meant for images, but the layout leaves it out.
     UnshownColumn(String),
     /// This column names an image that the model does not get.
@@ -252,7 +252,7 @@ pub(crate) struct RowChecks {
     tallies: Vec<Tally>,
     leaks: LeakCheck,
     splits: splits::SplitColumns,
-    classes: classes::ClassColumn,
+    classes: classes::ClassColumns,
     tags: tags::LeadingTags,
 }
 
@@ -333,7 +333,7 @@ impl RowChecks {
     /// Returns the number of rows that could have a fault. In some data sets, only a few have a passage.
     fn rows_for(&self, tally: &Tally) -> u64 {
         match tally.first {
-            Finding::UnreadPassage { .. } => tally.rows + self.quoted_passages,
+            Finding::UnreadPassage { is_named: true, .. } => tally.rows + self.quoted_passages,
             _ => self.rows,
         }
     }

@@ -4,7 +4,7 @@ use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
 use super::Finding;
-use crate::column_names::is_spelling_of;
+use crate::column_names::{column_key, is_spelling_of};
 use crate::format::columns::Columns;
 use crate::format::filled::Filled;
 use crate::values::is_blank;
@@ -15,6 +15,11 @@ const PASSAGES: [&str; 2] = ["context", "passage"];
 const OF_QUESTIONS: [&str; 4] = ["paragraph", "article", "document", "story"];
 /// Names of the answers among which a question lets choose.
 const OPTIONS: [&str; 2] = ["options", "choices"];
+/// Words in the names of long texts that belong to the answer.
+const OF_ANSWERS: &str = "explanation explanations rationale reasoning justification solution answer answers response \
+    output thought thoughts cot support lecture";
+/// Fewest characters of a text beside a question that may be its passage under any name.
+const PASSAGE_CHARS_MIN: usize = 200;
 /// Letters and digits at one end of a passage that show a prompt to be made of it.
 const QUOTED_LETTERS: usize = 48;
 
@@ -23,6 +28,23 @@ const QUOTED_LETTERS: usize = 48;
 #[must_use]
 pub fn is_passage(column: &str, question: &str) -> bool {
     is_any(column, &PASSAGES) || (is_any(column, &OF_QUESTIONS) && !is_instruction(question))
+}
+
+/// Returns whether a `cell` may be the passage of the text `asked` in the column `question`, although the name of its
+/// `column` does not say so.
+pub(in crate::format) fn is_long_text_beside(
+    column: &str,
+    cell: &Value,
+    question: &str,
+    asked: &str,
+) -> bool {
+    let is_long =
+        |text: &str| text.chars().nth(PASSAGE_CHARS_MIN).is_some() && text.len() > 2 * asked.len();
+    !is_instruction(question)
+        && cell.as_str().is_some_and(|text| is_long(text) && !text.contains(asked.trim()))
+        && !column_key(column)
+            .split('_')
+            .any(|word| OF_ANSWERS.split_whitespace().any(|it| it == word))
 }
 
 /// Returns whether `column` has the options of the prompt in the column `question`. Beside an
@@ -41,11 +63,12 @@ fn is_any(name: &str, known: &[&str]) -> bool {
     known.iter().any(|it| is_spelling_of(name, it))
 }
 
-/// Checks a row with standard names whose prompt has been read.
+/// Checks a row with standard names whose prompt has been read. Rewards may read any text of a row that is no example.
 pub(in crate::format) fn check(
     columns: &Columns<'_>,
     filled: &Filled,
     settings: &DataSettings,
+    is_example: bool,
 ) -> Option<Finding> {
     if filled.prompt.is_some() || filled.generated.is_some() || settings.generates {
         return None;
@@ -60,19 +83,21 @@ pub(in crate::format) fn check(
     let is_shown = |text: &str| shown.iter().any(|it| quotes(it, text));
     let found = columns.unread().filter_map(|column| {
         let cell = columns.peek(column)?;
+        let is_named = has_options(column, cell, question) || is_passage(column, question);
         let is_quoted = if has_options(column, cell, question) {
             all_texts(cell, &is_shown)
-        } else if is_passage(column, question) {
+        } else if is_named || is_example && is_long_text_beside(column, cell, question, asked) {
             is_shown(longest_text(cell).filter(|it| it.contains(char::is_alphanumeric))?)
         } else {
             return None;
         };
-        (!filled.reads(column, settings)).then_some((column, cell, is_quoted))
+        (!filled.reads(column, settings)).then_some((column, cell, is_quoted, is_named))
     });
-    let (column, cell, is_quoted) = found.min_by_key(|(_, _, is_quoted)| *is_quoted)?;
+    let (column, cell, is_quoted, is_named) =
+        found.min_by_key(|&(_, _, is_quoted, is_named)| (!is_named, is_quoted))?;
     let can_be_input =
         cell.is_string() && name != "prompt" && columns.peek("input").is_none_or(is_blank);
-    Some(Finding::UnreadPassage { column: column.to_owned(), can_be_input, is_quoted })
+    Some(Finding::UnreadPassage { column: column.to_owned(), can_be_input, is_quoted, is_named })
 }
 
 /// Returns whether all texts and numbers in a cell pass a test.

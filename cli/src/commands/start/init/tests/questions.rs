@@ -94,6 +94,16 @@ fn texts_with_names_of_metadata_get_their_commands() {
 }
 
 #[test]
+fn no_reading_asks_with_other_ratings_or_with_an_answer() {
+    assert_eq!(
+        of("V:fraction A:fraction D:fraction text:sentence", &["answer=V"]).roles,
+        "text -> V"
+    );
+    let pairs = of("instruction:phrase output:document chosen:word rejected:sentence", &[]);
+    assert_eq!(pairs.roles, "instruction -> chosen rejected");
+}
+
+#[test]
 fn a_question_names_what_it_is_about() {
     for (columns, doubt) in [
         ("en:sentence de:sentence", "which of the columns `en`, `de` has the answer"),
