@@ -178,7 +178,7 @@ fn a_long_text_beside_most_questions_is_not_dropped_unasked() {
         bench.load(rows("contract", 3), keys),
         "does not get the text of column `contract`",
     );
-    assert_refusal(bench.load(rows("contract", 1), keys), "");
+    bench.load(rows("contract", 1), keys).expect("one long cell of four is no passage");
     assert_refusal(bench.load(rows("long_answer", 4), keys), "");
 }
 
