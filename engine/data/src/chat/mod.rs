@@ -2,6 +2,7 @@
 
 pub(crate) mod boundaries;
 pub(crate) mod builtin_templates;
+pub mod call_text;
 pub(crate) mod content;
 pub(crate) mod conversation;
 pub mod episodes;

@@ -5,9 +5,9 @@ use fleetune_spec::recipe::{DataSettings, Prompting, RowLayout};
 use serde_json::{Map, Value};
 use std::path::Path;
 
-use super::calling_turns::CallingTurn;
 use super::example::{DEFAULTS, Example};
 use super::shorten::{self, Shortener};
+use crate::chat::call_text::CallText;
 use crate::chat::conversation::{Message, Role};
 use crate::chat::model_format::ModelFormat;
 use crate::chat::question::Question;
@@ -16,9 +16,7 @@ use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::format::checks::Finding;
 use crate::format::checks::flags::RowFlags;
-use crate::format::{
-    CallText, Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled,
-};
+use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
 use crate::rows::image_columns::ImageColumns;
 use crate::stored::RowRules;
 use crate::values::is_blank;
@@ -125,14 +123,14 @@ impl RowReader {
         self.parser.rules.settings().reads_spellings_of_calls
     }
 
-    /// Returns the turns with calls before or after the answer of a `row`, unless the model makes these in a run with tools.
-    #[must_use]
-    pub fn calling_turns(&self, row: &AskedRow) -> Vec<CallingTurn> {
-        let (Some(example), Some(asked)) = (&row.example, &row.question) else { return Vec::new() };
-        if !self.compares_calls() || self.parser.has_tools() {
-            return Vec::new();
-        }
-        CallingTurn::all(example, asked, |it| it.shaped(&self.prompting, self.has_template))
+    /// Returns whether the calls before and after an answer are asked for. In a run with tools, the model makes them.
+    pub(super) fn asks_for_turns(&self) -> bool {
+        self.compares_calls() && !self.parser.has_tools()
+    }
+
+    /// Returns a question as the model is asked it.
+    pub(super) fn shaped(&self, question: Question) -> Question {
+        question.shaped(&self.prompting, self.has_template)
     }
 
     /// Returns a reader with another treatment of the calls in texts.
@@ -228,7 +226,7 @@ impl RowReader {
         };
         let answer = answer.or_else(|| Some(Message::new(Role::Assistant, given?).value.into()));
         let answer = sampled::expected_of(row).or(answer);
-        let question = question.map(|it| it.shaped(&self.prompting, self.has_template));
+        let question = question.map(|it| self.shaped(it));
         Ok(AskedRow {
             question,
             answer,

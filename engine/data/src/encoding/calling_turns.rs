@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::asked::{AskedRow, RowReader};
 use super::example::Example;
 use super::prompt_id::PromptId;
 use crate::chat::conversation::{Conversation, Role};
@@ -22,12 +23,13 @@ pub struct CallingTurn {
 }
 
 impl CallingTurn {
-    /// Returns the learned turns of a `row`, except the one that answers the row's own question `asked`.
-    pub(super) fn all(
-        row: &Example,
-        asked: &Question,
-        shaped: impl Fn(Question) -> Question,
-    ) -> Vec<Self> {
+    /// Returns the learned turns of a `row` that `reader` asks for, except the one that answers the row's own question.
+    #[must_use]
+    pub fn all(reader: &RowReader, row: &AskedRow) -> Vec<Self> {
+        let (Some(row), Some(asked), true) = (&row.example, &row.question, reader.asks_for_turns())
+        else {
+            return Vec::new();
+        };
         let (Some(Sample::Chat { conversation, completion_from }), Question::Chat(asked)) =
             (row.sample(), asked)
         else {
@@ -58,7 +60,7 @@ impl CallingTurn {
             };
             let sample = Sample::Chat { conversation: up_to(at + 1), completion_from: Some(start) };
             Some(Self {
-                question: shaped(Question::Chat(up_to(start))),
+                question: reader.shaped(Question::Chat(up_to(start))),
                 answer: messages[at].value.clone().into(),
                 prompt_id: PromptId::of(&sample),
                 example: row.with_sample(sample),

@@ -6,8 +6,8 @@ use fleetune_spec::ModelSpec;
 use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
+use crate::chat::call_text::CallText;
 use crate::chat::tokenizer::Tokenizer;
-use crate::format::CallText;
 use crate::reading::Reading;
 use crate::rows::options::FileOptions;
 use crate::stored::ResultOrder;

@@ -44,7 +44,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
-pub use self::calls::{CallText, part_in_layout_of_calls};
+pub use self::calls::part_in_layout_of_calls;
 pub(super) use self::chats::turn;
 use self::checks::{Finding, flags, pairs, passages};
 use self::columns::Columns;
@@ -64,6 +64,7 @@ pub(super) use self::taught::Taught;
 use self::templates::Templates;
 use super::stored::RowRules;
 use crate::BasicError;
+use crate::chat::call_text::CallText;
 use crate::chat::media;
 use crate::chat::question::Question;
 use crate::chat::tokenizer::Tokenizer;

@@ -1,5 +1,6 @@
 //! Published spellings of calls, results and schemas, against the form that transformers documents.
 
+use fleetune_data::encoding::calling_turns::CallingTurn;
 use fleetune_data::{Markup, ModelFormat, RowReader, RowRules};
 use fleetune_test_support::FamilyTemplate;
 use rand_chacha::ChaCha8Rng;
@@ -452,7 +453,7 @@ fn stored_work_and_weights_without_tools_keep_the_text_of_calls() {
         std::fs::write(adapter.path().join("prompt_format.json"), saved.to_string()).unwrap();
         let format = ModelFormat::from(bench.tokenizer.clone()).of_adapter(adapter.path()).unwrap();
         let reader = RowReader::of(&format).unwrap();
-        let turns = reader.calling_turns(&reader.read(row.as_object().unwrap()).unwrap());
+        let turns = CallingTurn::all(&reader, &reader.read(row.as_object().unwrap()).unwrap());
         assert_eq!(turns[0].answer["content"] == written, is_kept, "{saved}");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::format::CallText;
+use fleetune_data::chat::call_text::CallText;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting, RecipeKeys};
 use fleetune_shared::vision::Vision;

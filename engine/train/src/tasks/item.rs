@@ -173,7 +173,7 @@ impl Item {
             TaskRow::Unasked => return Ok(Self { is_unasked: true, ..Self::default() }),
             TaskRow::Asked(asked, grades) => (asked, grades),
         };
-        let calling_turns = reader.calling_turns(&asked);
+        let calling_turns = CallingTurn::all(reader, &asked);
         let AskedRow {
             question,
             answer,

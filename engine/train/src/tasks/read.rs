@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fleetune_data::chat::call_text::CallText;
 use fleetune_data::encoding::empty_prompts::EmptyPrompts;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::PromptId;
-use fleetune_data::format::CallText;
 use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::mixture::sample;

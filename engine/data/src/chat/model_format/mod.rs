@@ -18,9 +18,9 @@ use fleetune_spec::vision::{ImageOptions, Vision};
 use serde_json::Value;
 
 pub use self::save::FormatFiles;
+use super::call_text::CallText;
 use super::template::ChatTemplate;
 use super::tokenizer::{TEMPLATE_BYTES_MAX, Tokenizer};
-use crate::format::CallText;
 use crate::{Result, file};
 
 /// A tokenizer with its chat template, and the way in which the model is asked.

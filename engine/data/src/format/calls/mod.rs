@@ -12,13 +12,13 @@ mod messages;
 mod schemas;
 mod texts;
 
-use fleetune_spec::saved_prompting::SavedPrompting;
 use serde_json::{Map, Value};
 
 pub(super) use self::layouts::Layout;
 use self::messages::Reader;
 pub(super) use self::schemas::has_any as lists_tools;
 use self::texts::Notation;
+use crate::chat::call_text::CallText;
 use crate::chat::conversation::Role;
 use crate::column_names::{ExamplePart, Trait, is_spelling_of};
 use crate::values::is_blank;
@@ -28,28 +28,7 @@ type Object = Map<String, Value>;
 /// Column with the schemas.
 pub(super) const TOOLS: &str = "tools";
 
-/// Treatment of the calls and schemas that a row spells out in its texts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallText {
-    /// They are read, so that the model's template writes them.
-    Read,
-    /// The same, except in a mere prompt without a column of tools. Its rewards may parse the notation that it prescribes.
-    ReadWithAnswers,
-    /// They stay as they are, because the model may have learned them so.
-    Kept,
-}
-
 impl CallText {
-    /// Returns the treatment for weights that have `saved` this way of asking. Up to version 0.8.0, a training learned
-    /// such texts as they are, and saved no tools.
-    pub(crate) fn of(saved: &SavedPrompting) -> Self {
-        match (&saved.tools, saved.keys.style) {
-            (Some(_), _) => Self::Read,
-            (None, Some(_)) => Self::Kept,
-            (None, None) => Self::ReadWithAnswers,
-        }
-    }
-
     /// Returns whether the texts of a row are read. An answer that is no message has no place for a call.
     fn reads(self, row: &Object) -> bool {
         let is_answer = |it: &Value| {
