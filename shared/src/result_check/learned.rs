@@ -157,7 +157,13 @@ fn of_scorer(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
         (start.into_iter().chain(trivial(&score)).reduce(best)?, score.estimate());
     let is_unclear =
         |end: Option<f64>| end.is_none_or(|it| is_clearly_better(recipe, it, baseline.value));
-    let finding = if gain(recipe, own.value, baseline.value) > 0.0 {
+    // Where the start already passes every row, a result can only keep that.
+    let stays_perfect = baseline.source == Untrained::Start
+        && recipe.evaluation.best.greater_is_better
+        && own.right == Some(own.rows)
+        && baseline.value == own.value
+        && trivial(&score).all(|it| it.value < own.value);
+    let finding = if stays_perfect || gain(recipe, own.value, baseline.value) > 0.0 {
         Finding::Good
     } else if is_unclear(own.low) || is_unclear(own.high) {
         Finding::Doubt

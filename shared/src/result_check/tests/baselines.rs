@@ -172,6 +172,21 @@ fn the_selecting_scorer_must_beat_a_copy_of_the_question() {
 }
 
 #[test]
+fn a_result_that_passes_every_row_like_its_start_gets_no_warning() {
+    let keys = "scorers: [rougeL]\nmetric_for_best_model: rougeL";
+    for (score, parts) in
+        [(1.0, &[][..]), (0.5, &["no better than the weights that it began with"])]
+    {
+        let rows = Vec::from_iter((0..12).map(|row| {
+            let mut line = judged(row, &format!("Text {row}"), &format!("Other {row}"));
+            line["scores"] = json!({"rougeL": score});
+            line
+        }));
+        assert_warns(&of_answers(keys, &rows, &rows), parts);
+    }
+}
+
+#[test]
 fn one_answer_to_all_questions_gets_a_warning_in_free_text() {
     const USUAL: &str = "In the hold.";
     let rows = |usual: usize, alike: usize| {
