@@ -15,6 +15,9 @@ use crate::trained::{LAYER_KEYS, adapter_parameters, without_score};
 type Keys = Map<String, Value>;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
+/// An excess below the estimate divided by this is far smaller than the estimate's own error on a GPU.
+const ESTIMATE_PER_EXCESS: u64 = 50;
+
 /// Size of a run with its `init_adapter`.
 #[derive(Debug)]
 pub struct ContinuedSize {
@@ -116,8 +119,9 @@ fn beyond_allowance(
 ) -> Result<Option<String>> {
     let Sizer::Fleetune { model, .. } = sizer else { return Ok(None) };
     let bytes = ByteSize(size_of::<f32>() as u64 * adapter_parameters(config, model)?);
-    let allowed = sizer.size(recipe).estimate.adapter;
-    Ok((bytes > allowed).then(|| {
+    let size = sizer.size(recipe);
+    let allowed = size.estimate.adapter;
+    Ok((bytes.0.saturating_sub(allowed.0) > size.total().0 / ESTIMATE_PER_EXCESS).then(|| {
         format!(
             "init_adapter has {bytes} in float32, but the estimate allows {allowed} for adapters; \
              if the job runs out of memory, generate from the result of `fleetune merge`"
@@ -257,7 +261,8 @@ mod tests {
     fn generation_notes_an_adapter_beyond_its_allowance() {
         let note = |r: u32| sized("task: generate", &json!({"r": r})).note;
         assert_eq!(note(64), None);
-        // Each unit of the rank has 704,512 parameters.
+        // Each unit of the rank has 704,512 parameters, so this adapter is 13 MiB too large.
+        assert_eq!(note(100), None);
         let note = note(256).unwrap();
         assert!(note.contains("has 688") && note.contains("allows 256"), "{note}");
     }
