@@ -45,8 +45,9 @@ pub(super) struct ColumnArgs {
     /// is given or rows may be unable to share their prompt. Its validation set is
     /// stratified, and a small one grows to about three rows per class, up to 20 % of the data.
     /// Best weights and sweeps go by `exact_match`, or by `macro_f1` if the largest class has three
-    /// times the rows of the median one. It trains for up to 10 epochs to reach 100 steps, and a
-    /// small model gets up to five times the usual learning rate.
+    /// times the rows of the median one. Macro F1 is measured only at the end if fewer than ten
+    /// validation rows are outside the largest class. A classifier trains for up to 10 epochs to reach
+    /// 100 steps, and a small model gets up to five times the usual learning rate.
     #[arg(long, value_name = "NAME", conflicts_with = "answer_column")]
     pub(super) label_column: Option<String>,
     /// The same as --prompt-column

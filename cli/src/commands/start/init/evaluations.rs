@@ -1,6 +1,8 @@
 //! Number of a run's evaluations, by what one costs beside the training.
 
+use fleetune_analysis::labels::MACRO_F1;
 use fleetune_estimate::evaluation_cost::evaluation_cost;
+use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{Device, Recipe};
 
 /// Answers in a decoding pass. Short ones reach 64 on a GPU, and a CPU has 8.
@@ -30,6 +32,8 @@ pub(super) struct Validation {
     pub(super) row_tokens: f64,
     /// Mean tokens of its answer.
     pub(super) answer_tokens: f64,
+    /// Whether a few rows of small classes decide macro F1.
+    pub(super) has_few_of_small_classes: bool,
 }
 
 impl Validation {
@@ -88,6 +92,12 @@ impl Validation {
                 .div_ceil(((allowed / cost) as u64).max(FEWEST))
                 .max(round_interval(steps));
         }
+        // One lucky row would choose the weights, often those of an early step at a high learning rate.
+        let selects_by_f1 =
+            eval_metric_name(&recipe.evaluation.best.metric) == eval_metric_name(MACRO_F1);
+        if selects_by_f1 && self.has_few_of_small_classes {
+            return steps;
+        }
         let mut allowed = SHARE * self.trained_tokens(recipe, steps);
         let generates = recipe.evaluation.tasks.is_some();
         if !generates {
@@ -111,11 +121,20 @@ fn round_interval(steps: u64) -> u64 {
 mod tests {
     use super::*;
 
+    fn validation(rows: u64) -> Validation {
+        Validation {
+            rows,
+            tasks: rows,
+            row_tokens: 200.0,
+            answer_tokens: 140.0,
+            ..Validation::default()
+        }
+    }
+
     fn interval(rows: u64, keys: &str, steps: u64) -> u64 {
         let start = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1";
         let text = format!("{start}\nper_device_train_batch_size: 15\n{keys}");
-        let validation = Validation { rows, tasks: rows, row_tokens: 200.0, answer_tokens: 140.0 };
-        validation.interval(&Recipe::read(&text).unwrap(), Device::Cuda, 1.0, steps)
+        validation(rows).interval(&Recipe::read(&text).unwrap(), Device::Cuda, 1.0, steps)
     }
 
     #[test]
@@ -127,11 +146,22 @@ mod tests {
     #[test]
     fn answers_of_streamed_blocks_may_leave_one_evaluation() {
         let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1\npredict_with_generate: true";
-        let validation =
-            Validation { rows: 100, tasks: 100, row_tokens: 200.0, answer_tokens: 140.0 };
+        let validation = validation(100);
         let recipe = Recipe::read(keys).unwrap();
         let interval = |factor| validation.interval(&recipe, Device::Cuda, factor, 180);
         assert_eq!([1.0, 25.0].map(interval), [60, 180]);
+    }
+
+    #[test]
+    fn macro_f1_of_a_few_rows_chooses_no_step() {
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1\npredict_with_generate: true";
+        let interval = |(metric, has_few_of_small_classes)| {
+            let recipe = Recipe::read(&format!("{keys}\nmetric_for_best_model: {metric}")).unwrap();
+            let validation = Validation { has_few_of_small_classes, ..validation(100) };
+            validation.interval(&recipe, Device::Cuda, 1.0, 180)
+        };
+        let cases = [("macro_f1", true), ("macro_f1", false), ("exact_match", true)];
+        assert_eq!(cases.map(interval), [180, 60, 60]);
     }
 
     #[test]

@@ -22,6 +22,8 @@ const SHARED_LIST_BYTES_MAX: usize = 2048;
 const MARK_TOKENS: usize = 8;
 /// Ratio of the largest class to the median one from which accuracy hides the small ones.
 const IMBALANCE_MIN: u64 = 3;
+/// Fewest held-out rows outside the largest class by which macro F1 can choose among the steps of a run.
+const SMALL_CLASS_ROWS_MIN: u64 = 10;
 /// Number of rare classes that a warning names.
 const RARE_SHOWN: usize = 5;
 
@@ -145,6 +147,13 @@ pub(super) fn describe_metric(
         draft.put("metric_for_best_model", "exact_match", "accuracy");
     }
     Ok(())
+}
+
+/// Returns whether a stratified sample of `held_out` rows has only a few outside the largest class.
+pub(super) fn has_few_of_small_classes(label: &Column, held_out: u64) -> bool {
+    let sizes = label.sizes();
+    let (all, largest) = (sizes.iter().sum::<u64>(), sizes.last().copied().unwrap_or(0));
+    held_out * (all - largest) < SMALL_CLASS_ROWS_MIN * all
 }
 
 /// Limits the answers to the held-out rows. An average row has `learned` tokens, which include what

@@ -19,7 +19,7 @@ use super::super::question::{Question, Undecided};
 use super::super::readings::Readings;
 use super::super::running_text::{self, BLOCK_TOKENS_MAX, Texts};
 use super::super::table::COLUMNS_MAX;
-use super::super::{base_model, raw_data, turns};
+use super::super::{base_model, labels, raw_data, turns};
 use super::layout::{describe_layout, model_format};
 use super::survey::Survey;
 use super::{COUNTED_MAX, Rows, Source, lengths, validation};
@@ -85,7 +85,13 @@ pub(in crate::commands::start::init) fn describe(
         is_counted: table.rows < COUNTED_MAX,
         texts: texts.filter(|_| may_split),
         classes,
-        validation: Validation { rows: split.validation, tasks, ..measured.validation },
+        validation: Validation {
+            rows: split.validation,
+            tasks,
+            has_few_of_small_classes: label
+                .is_some_and(|it| labels::has_few_of_small_classes(it, tasks)),
+            ..measured.validation
+        },
         columns: choice.columns,
         vision: match found.image_use {
             ImageUse::Seen(seen) => Some(seen.vision),

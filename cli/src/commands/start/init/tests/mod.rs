@@ -72,6 +72,7 @@ fn rows_of(tokens: u64) -> Rows {
             tasks: 10,
             row_tokens: tokens as f64,
             answer_tokens: 8.0,
+            ..Validation::default()
         },
         columns: Vec::new(),
         first: Vec::new(),
@@ -278,6 +279,7 @@ fn the_classes_decide_the_held_out_rows_and_the_metric() {
         assert_eq!(held_out::of_training(&mut draft, table.rows, true, Some(label), most), rows);
         labels::describe_metric(&mut draft, label, Some(rows)).unwrap();
         assert_eq!(draft.recipe().unwrap().evaluation.best.metric, metric);
+        assert_eq!(labels::has_few_of_small_classes(label, rows), rows <= 32);
     }
 }
 

@@ -104,7 +104,13 @@ fn the_loss_ranks_if_streamed_blocks_make_the_proposed_score_slow() {
         score::describe(&mut draft, &answer::Kind::Long).unwrap();
         score::limit_answers(&mut draft, 4 * answer_tokens, 8_192).unwrap();
         let answer_tokens = answer_tokens as f64;
-        let validation = Validation { rows: 100, tasks: 100, row_tokens: 240.0, answer_tokens };
+        let validation = Validation {
+            rows: 100,
+            tasks: 100,
+            row_tokens: 240.0,
+            answer_tokens,
+            ..Validation::default()
+        };
         let rows = Rows { validation, ..rows_of(1_024) };
         let text = written_from(draft, &model(name), desktops(32, 4), &rows).unwrap();
         assert_eq!(RecipeKeys::read(&text).unwrap().has_scorers(), is_scored, "{text}");
