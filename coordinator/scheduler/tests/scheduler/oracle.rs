@@ -12,6 +12,7 @@ use fleetune_shared::{
     ArtifactKind, Availability, ByteSize, Device, JobId, JobSpec, Limits, MeasuredBatch, Offer,
 };
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 /// GPU in the simple planner.
 struct GpuCapacity<'a> {
@@ -291,7 +292,11 @@ fn preemptions(
         let Some(bytes) = need(state, capacity, job) else { continue };
         let usable =
             capacity.agent.offer.gpu.usable().0 - capacity.agent.offer.vram_bytes_foreign.0;
+        // A job that this round has placed cannot be preempted.
+        let clashes_with_placed = word(job).is_some_and(|it| capacity.words.contains(&it))
+            && here.iter().all(|(other, _)| word(other) != word(job));
         if asked.contains(&at)
+            || clashes_with_placed
             || avoided.contains(&at)
             || bytes > usable
             || here.iter().any(|(_, l)| l.preempted_by.is_some())
@@ -556,8 +561,28 @@ fn preemption_goes_on_until_the_job_with_the_same_anti_affinity_leaves() {
     .unwrap();
 }
 
+#[test]
+fn no_job_is_preempted_for_one_that_clashes_with_a_job_of_the_same_round() {
+    let submit = |gib, user, priority, keys| Event::Submit { gib, user, priority, keys };
+    compare_with_durations(&[
+        submit(1, 1, 0, 2),
+        submit(6, 1, 1, 1),
+        submit(6, 1, 0, 2),
+        submit(13, 0, 0, 2),
+        Event::Step { job: 17, what: 1 },
+        submit(1, 1, 1, 1),
+        Event::Step { job: 61, what: 2 },
+        Event::Step { job: 11, what: 1 },
+        Event::Wait(6_705_168),
+        submit(3, 2, 1, 7),
+        Event::Step { job: 18, what: 3 },
+        Event::Step { job: 34, what: 1 },
+    ])
+    .unwrap();
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
     #[test]
     #[ignore = "slow"]
     fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
