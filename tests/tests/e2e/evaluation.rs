@@ -316,7 +316,9 @@ fn a_folder_is_scored_as_in_its_training() {
     let said = first_answer(sandbox);
     assert!(said["scores"]["rougeL"].is_number() && said["tokens"].as_u64() <= Some(2), "{said}");
     write(sandbox, "tuned/.fleetune-card.json", "{");
-    says(sandbox, line, 1, "say it with --quantization");
+    says(sandbox, line, 1, "or add --no-tools");
+    let line = format!("{line} --no-tools");
+    says(sandbox, &line, 1, "say it with --quantization");
     let line = format!("{line} --max-new-tokens 2 --quantization as-stored");
     says(sandbox, &line, 0, "of tuned are unknown");
     says(sandbox, "answers tuned", 0, "the main score of tuned and its direction are unknown");

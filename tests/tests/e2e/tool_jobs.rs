@@ -298,7 +298,7 @@ fn a_dry_run_counts_the_schemas_and_tries_the_environment() {
     lab.run(&format!("eval model --fleet {ROWS} --recipe rl/game.yaml --dry-run"), 0, tried);
 
     lab.write("rl/shop.py", &SHOP.replace("ATTRIBUTE", "absent"));
-    lab.run("submit rl/game.yaml --dry-run", 1, "`absent` did not reach the reward");
+    lab.run("submit rl/game.yaml --dry-run", 1, "the environment has no attribute `absent`");
     let class = |body: &str| {
         format!("class Shelf:\n    def reset(self, **row: object) -> None:\n        {body}\n")
     };

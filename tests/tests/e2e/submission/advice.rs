@@ -122,7 +122,8 @@ fn local_commands_know_how_an_adapter_was_quantised() {
     let card = std::fs::read_to_string(lab.path("q/.fleetune-card.json")).unwrap();
     std::fs::write(lab.path("q/.fleetune-card.json"), card.replace("load_in_4bit", "load_in_5bit"))
         .unwrap();
-    let refusal = lab.run(eval).unwrap_err();
+    let eval = format!("{eval} --no-tools");
+    let refusal = lab.run(&eval).unwrap_err();
     assert!(refusal.contains("cannot tell how the training of q stored its base"), "{refusal}");
     lab.run(&format!("{eval} --quantization nf4-dq")).unwrap();
 }
