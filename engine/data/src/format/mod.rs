@@ -44,7 +44,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
-pub use self::calls::part_in_layout_of_calls;
+pub use self::calls::{looks_like_calls, part_in_layout_of_calls};
 pub(super) use self::chats::turn;
 use self::checks::{Finding, flags, pairs, passages};
 use self::columns::Columns;

@@ -94,6 +94,28 @@ fn a_row_with_tools_and_no_call_expects_that_none_is_made() {
 }
 
 #[test]
+fn a_call_that_stays_text_is_never_taken_for_declining() {
+    let said = |role, text| json!({"role": role, "content": text});
+    let tagged =
+        "<tool_call>{\"name\": \"tide\", \"arguments\": {}}</tool_call> I will look that up.";
+    // Tags stay text in a row without tools.
+    for (call, tools, is_judged) in [
+        ("Action: tide\nAction Input: Brest.", json!([{"name": "tide"}]), false),
+        (tagged, json!(null), true),
+    ] {
+        let [asked, call] = [said("user", "Brest?"), said("assistant", call)];
+        let whole = json!([asked, call, said("tool", "3"), said("assistant", "It is 3 m.")]);
+        let rows = [whole, json!([asked, call])].map(|it| json!({"messages": it, "tools": tools}));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rows.jsonl");
+        std::fs::write(&path, format!("{}\n{}\n", rows[0], rows[1])).unwrap();
+        let set = TaskSet::preview(&path, &Prompting::default(), &EvalOptions::default()).unwrap();
+        let last = set.items().unwrap().pop().unwrap();
+        assert_eq!((last.is_judged(), last.calls), (is_judged, None), "{call}");
+    }
+}
+
+#[test]
 fn a_row_is_trained_if_one_of_its_turns_is() {
     let (set, items) = tasks("3", None);
     let second_turn = items[4].prompt_id.unwrap().written;

@@ -9,6 +9,7 @@ use fleetune_data::encoding::choices::AnswerForm;
 use fleetune_data::encoding::expected::expected_column;
 use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::encoding::prompt_id::{PromptId, PromptIds};
+use fleetune_data::format::looks_like_calls;
 use fleetune_data::{AskedRow, Example, Markup, Question, ReasoningMarks, Reply, RowReader};
 use fleetune_images::image::Image;
 use fleetune_rewards::named_cell;
@@ -132,6 +133,8 @@ pub(super) struct Item {
     pub(super) calling_turns: Vec<CallingTurn>,
     /// Whether its row offers tools, and has no such turn.
     pub(super) may_decline: bool,
+    /// Whether its answer has a call that stays text, and is compared as that.
+    pub(super) spells_calls: bool,
     /// Whether it is one of those turns. It then counts only for `exact_match`.
     pub(super) is_calling_turn: bool,
     /// Text of the answer as training renders it, with its white space.
@@ -233,6 +236,8 @@ impl Item {
         if item.is_training_row {
             let offers_tools = matches!(&item.question, Some(Question::Chat(it)) if it.has_tools());
             item.may_decline = offers_tools && calling_turns.is_empty() && reader.compares_calls();
+            item.spells_calls = reader.compares_calls()
+                && item.taught_text.as_deref().is_some_and(looks_like_calls);
             item.calling_turns = calling_turns;
         }
         if has_scorers && item.question.is_some() {
@@ -273,6 +278,7 @@ impl Item {
         let markup = Markup { reasoning: Some(ReasoningMarks::Think), ..Markup::default() };
         let is_sentence = |text: &String| text.trim_end().ends_with(SENTENCE_ENDS);
         self.calls.is_none()
+            && !self.spells_calls
             && (self.expects_free_text(markup)
                 || self.accepted_texts(markup).iter().any(is_sentence))
     }

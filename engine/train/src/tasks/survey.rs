@@ -48,6 +48,8 @@ pub(super) struct Survey {
     /// Number of the tasks that expect calls, and of those among them that are further turns of a row.
     calling: usize,
     calling_turns: usize,
+    /// Whether any calls are compared as values. Calls in a notation of the rows' own look like any other text.
+    has_read_calls: bool,
     /// Number of the training rows that expect sentences.
     with_sentences: usize,
     /// Number of shortened prompts.
@@ -91,6 +93,7 @@ impl Survey {
         self.has_images |= !item.images.is_empty();
         self.has_questions |= item.question.is_some() || item.choices().is_some();
         self.calling += usize::from(item.calls.is_some() || item.is_calling_turn);
+        self.has_read_calls |= item.calls.is_some();
         if item.is_calling_turn {
             self.calling_turns += 1;
             return;
@@ -185,7 +188,7 @@ impl Survey {
     /// that also holds for sentences, which hardly any reply repeats, and which would hide the share of right calls.
     /// A row that answers in sentences although it has tools expects only that no call is made.
     pub(super) fn restrict(&self, mut item: Item) -> Item {
-        if self.calling > 0 && item.may_decline && item.expects_sentences() {
+        if self.has_read_calls && item.may_decline && item.expects_sentences() {
             item.calls = Some(ExpectedCalls::default());
         }
         let is_unjudged = self.has_graded_questions

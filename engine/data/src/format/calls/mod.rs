@@ -18,6 +18,7 @@ pub(super) use self::layouts::Layout;
 use self::messages::Reader;
 pub(super) use self::schemas::has_any as lists_tools;
 use self::texts::Notation;
+pub use self::texts::looks_like_calls;
 use crate::chat::call_text::CallText;
 use crate::chat::conversation::Role;
 use crate::column_names::{ExamplePart, Trait, is_spelling_of};

@@ -50,8 +50,9 @@ fn is_python_list(text: &str) -> bool {
     text.trim().starts_with('[') && text.trim().ends_with(")]")
 }
 
-/// Returns whether a text may have calls in any [`Notation`].
-pub(super) fn looks_like_calls(text: &str) -> bool {
+/// Returns whether a text may have calls in the notation of Hermes, ToolACE or glaive.
+#[must_use]
+pub fn looks_like_calls(text: &str) -> bool {
     is_python_list(text)
         || [CallSyntax::Json.pair()[0], GLAIVE_CALL].iter().any(|it| text.contains(it))
 }
