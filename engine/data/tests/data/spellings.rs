@@ -503,6 +503,19 @@ fn a_system_prompt_loses_only_its_list_and_its_notation() {
 }
 
 #[test]
+fn a_list_in_tags_stays_beside_another_notation_and_if_it_has_no_functions() {
+    let bench = bench(&FamilyTemplate::named("qwen3"));
+    for system in [
+        format!("<tools>{}</tools>\nReply like {{\"tool\": NAME}}.", tools()),
+        r#"Our stock: <tools>[{"item": "saw"}]</tools>"#.into(),
+    ] {
+        let turns = [from("system", &system), from("human", "Go."), from("gpt", "No.")];
+        let (text, _) = encode(&bench, &json!({"conversations": turns}), "").unwrap();
+        assert!(text.contains(&system) && !text.contains("<tool_call>"), "{text}");
+    }
+}
+
+#[test]
 fn a_prompt_keeps_its_notation_if_the_answer_is_no_message() {
     let (bench, row) = (bench(&FamilyTemplate::named("qwen3")), toolace(&draw(0)));
     let prompt = json!([{"role": "system", "content": row["system"]}, user("Go.")]);

@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use fleetune_spec::calls::function_of;
 use regex::Regex;
 use serde_json::Value;
 
@@ -35,6 +36,9 @@ static ABOUT_LISTS: LazyLock<Regex> = LazyLock::new(|| {
         r"[^.\n]*in the format of \[func[^\]\n]*\]\.?",
     ])
 });
+/// Parts of the pattern of a call in some other notation.
+static OTHER_NOTATION: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&[r"\{", "Action:", "<function", "<invoke", r"\[func"]));
 static GAPS: LazyLock<Regex> = LazyLock::new(|| pattern(&[r"[ ]*\n(?:[ ]*\n)+"]));
 
 fn pattern(alternatives: &[&str]) -> Regex {
@@ -68,6 +72,13 @@ fn of_hermes(system: &str, has_tools: bool) -> Option<Description> {
             notation: Notation::Unlisted,
             rest: system.into(),
         });
+    }
+    let has_other_notation = !system.contains("<tool_call>")
+        && [before, after].iter().any(|it| OTHER_NOTATION.is_match(it));
+    if has_other_notation
+        || !has_tools && !schemas.iter().all(|it| function_of(it)["name"].is_string())
+    {
+        return None;
     }
     let after = match after.split_once(CALL_SCHEMA) {
         Some((first, schema)) => [first, split_literal(schema).map_or(schema, |it| it.1)].concat(),

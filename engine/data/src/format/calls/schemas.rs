@@ -68,7 +68,7 @@ pub(super) fn mend(row: &mut Object) -> bool {
 
 fn mend_function(function: &mut Object) -> bool {
     // The flat tools of OpenAI's responses have the envelope's `type`.
-    let mut has_changed = take(function, "type").is_some();
+    let mut has_changed = function.contains_key("name") && take(function, "type").is_some();
     if let Some(schema) = take(function, "input_schema") {
         function.shift_remove("cache_control");
         function.insert("parameters".into(), schema);
