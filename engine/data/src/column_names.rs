@@ -179,6 +179,16 @@ pub fn column_key(name: &str) -> String {
     letters(name).collect()
 }
 
+/// Returns whether a name such as `word_count` or `wordCount` has one of some `words`, which spaces separate.
+pub(crate) fn has_word(name: &str, words: &str) -> bool {
+    let before = std::iter::once(' ').chain(name.chars());
+    let gap = |(before, it): (char, char)| {
+        (before.is_lowercase() && it.is_uppercase()).then_some('_').into_iter().chain([it])
+    };
+    let key = column_key(&String::from_iter(before.zip(name.chars()).flat_map(gap)));
+    key.split('_').any(|word| words.split_whitespace().any(|it| it == word))
+}
+
 fn letters(name: &str) -> impl Iterator<Item = char> {
     let letters = name.trim().chars().flat_map(char::to_lowercase);
     letters.map(|c| if matches!(c, ' ' | '-') { '_' } else { c })

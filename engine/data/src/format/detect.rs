@@ -124,7 +124,12 @@ fn keys_for(row: &Map<String, Value>, question: &str, answer: &str) -> String {
     if row[answer].is_number() || row[answer].is_boolean() {
         templates = format!("{templates} and `completion_template: \"{{{{ {learned} }}}}\"`");
     }
-    format!("`dataset_columns: {{{asked}: {question}{input}, {learned}: {answer}}}`{templates}")
+    // Only its length suggests that such a text belongs to the question.
+    let unsure = passages.iter().find(|it| !is_chat && !is_passage(it, question)).map(|it| {
+        format!("; if `{it}` gives the answer away, write a `prompt_template` without it instead")
+    });
+    let columns = format!("{asked}: {question}{input}, {learned}: {answer}");
+    format!("`dataset_columns: {{{columns}}}`{templates}{}", unsure.unwrap_or_default())
 }
 
 /// Says which columns were expected, and which recipe key makes the row's own columns fit.

@@ -179,7 +179,18 @@ fn a_long_text_beside_most_questions_is_not_dropped_unasked() {
         "does not get the text of column `contract`",
     );
     bench.load(rows("contract", 1), keys).expect("one long cell of four is no passage");
-    assert_refusal(bench.load(rows("long_answer", 4), keys), "");
+    for of_answer in ["long_answer", "thinking", "chainOfThought", "exp"] {
+        assert_refusal(bench.load(rows(of_answer, 4), keys), "");
+    }
+    assert_refusal(bench.load(rows("working", 4), ""), "if `working` gives the answer away");
+}
+
+#[test]
+fn whole_numbers_that_do_not_recur_describe_a_corpus() {
+    for (name, part) in [("views", ""), ("rating", "`rating` holds classes")] {
+        let row = |i: usize| json!({name: 10 + i, "text": "At sea."}).to_string();
+        assert_refusal(Bench::new().load(Vec::from_iter((0..4).map(row)).join("\n"), ""), part);
+    }
 }
 
 #[test]
@@ -196,6 +207,8 @@ fn classes_beside_a_text_are_not_dropped_unasked() {
         ("sentiment", ["2.726", "-1"], "`sentiment` holds scores"),
         ("stars", ["2", "5"], "`stars` holds classes"),
         ("token_count", ["2", "5"], ""),
+        ("charCount", ["2", "5"], ""),
+        ("perplexity", ["2.5", "5.5"], ""),
         ("language", ["en", "no"], ""),
         ("source", ["web", "books"], ""),
     ] {

@@ -6,12 +6,15 @@ use fleetune_spec::labels::{Classes, is_fraction};
 use serde_json::{Map, Value};
 
 use super::splits::is_named_for_splits;
-use crate::column_names::{column_key, is_id_column, is_named_for_classes, is_spelling_of};
+use crate::column_names::{has_word, is_id_column, is_named_for_classes, is_spelling_of};
 use crate::values::{is_blank, truth};
 
 /// Words in the names of numbers that describe a text, and that nobody learns.
 const FACTS: &str = "count counts num n len length size tokens words chars year date time timestamp page line \
-    paragraph chapter section chunk part offset start end position number no nr version weight";
+    paragraph chapter section chunk part offset start end position number no nr version weight month day hour created \
+    updated published duration perplexity ppl wordcount";
+/// Words in the names of whole numbers that rate a text, even if few of them recur.
+const RATINGS: &str = "score rating stars grade";
 
 /// The columns beside the text and its ids, as long as all of them can hold classes or scores.
 #[derive(Default)]
@@ -55,13 +58,17 @@ impl ClassColumns {
         self.is_ruled_out = true;
     }
 
-    /// Describes the fault if a column has both marks, several numbers, or several classes that recur.
+    /// Describes the fault if a column has both marks, several ratings, or several classes that recur.
     pub(super) fn fault(&self) -> Option<String> {
         let tells_rows_apart = |(name, values, cells): &&(String, BTreeSet<String>, usize)| {
             let has = |wanted: bool| values.iter().any(|it| mark(it) == Some(wanted));
+            let recur = Classes::are_few(values.len(), *cells);
+            let are_numbers =
+                values.len() > 1 && !is_fact(name) && values.iter().all(|it| is_number(it));
+            let rate = has_word(name, RATINGS) || values.iter().any(|it| is_fraction(it));
             (has(true) && has(false))
-                || (is_named_for_classes(name) && Classes::are_few(values.len(), *cells))
-                || (values.len() > 1 && !is_fact(name) && values.iter().all(|it| is_number(it)))
+                || (is_named_for_classes(name) && recur)
+                || (are_numbers && (recur || rate))
         };
         let (name, values, _) =
             self.columns.iter().filter(|_| !self.is_ruled_out).find(tells_rows_apart)?;
@@ -84,7 +91,7 @@ fn is_number(text: &str) -> bool {
 }
 
 fn is_fact(name: &str) -> bool {
-    column_key(name).split('_').any(|word| FACTS.split_whitespace().any(|it| it == word))
+    has_word(name, FACTS)
 }
 
 /// Reads a mark that has two values, such as `1` or `no`.

@@ -4,7 +4,7 @@ use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
 use super::Finding;
-use crate::column_names::{column_key, is_spelling_of};
+use crate::column_names::{has_word, is_spelling_of};
 use crate::format::columns::Columns;
 use crate::format::filled::Filled;
 use crate::values::is_blank;
@@ -17,7 +17,7 @@ const OF_QUESTIONS: [&str; 4] = ["paragraph", "article", "document", "story"];
 const OPTIONS: [&str; 2] = ["options", "choices"];
 /// Words in the names of long texts that belong to the answer.
 const OF_ANSWERS: &str = "explanation explanations rationale reasoning justification solution answer answers response \
-    output thought thoughts cot support lecture";
+    output thought thoughts cot support lecture think thinking reason reasons exp steps analysis";
 /// Fewest characters of a text beside a question that may be its passage under any name.
 const PASSAGE_CHARS_MIN: usize = 200;
 /// Letters and digits at one end of a passage that show a prompt to be made of it.
@@ -42,9 +42,7 @@ pub(in crate::format) fn is_long_text_beside(
         |text: &str| text.chars().nth(PASSAGE_CHARS_MIN).is_some() && text.len() > 2 * asked.len();
     !is_instruction(question)
         && cell.as_str().is_some_and(|text| is_long(text) && !text.contains(asked.trim()))
-        && !column_key(column)
-            .split('_')
-            .any(|word| OF_ANSWERS.split_whitespace().any(|it| it == word))
+        && !has_word(column, OF_ANSWERS)
 }
 
 /// Returns whether `column` has the options of the prompt in the column `question`. Beside an
