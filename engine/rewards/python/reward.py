@@ -296,6 +296,8 @@ class Environment(SimpleNamespace):
             # Only a reward that reads this value fails.
             except Exception:  # noqa: BLE001
                 self.__uncopied.append(name)
+        for name in self.__uncopied:
+            vars(self).pop(name, None)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Lets `copy` keep the slots, which the method of the base class forgets."""

@@ -121,15 +121,21 @@ def kind_of_single(value: Any, items_max: int) -> tuple[str, list[Any]] | None:
 
 
 def forms_of(environment: Any, name: str, bytes_max: int, *, has_types: bool) -> dict[str, Any]:
-    """Returns the `plain` form of a public attribute, and the `typed` one if that says more. Either may be missing."""
-    forms = {}
+    """Returns the `plain` form of a public attribute, and the `typed` one if that says more. Either may be missing.
+
+    With `needs_types`, a Python reward would compute with other values if it got the plain form.
+    """
+    forms: dict[str, Any] = {}
     # TRL evaluates no property that is not read, so one that fails is no error yet.
     with contextlib.suppress(Exception):
         value = getattr(environment, name)
         with contextlib.suppress(ValueError):
             forms.update({} if name.startswith("_") else {"plain": Converter(bytes_max).plain(value)})
         if has_types and ("plain" not in forms or not is_same(value, forms["plain"])):
+            forms["needs_types"] = True
             forms["typed"] = Converter(bytes_max).typed(value)
+            if "plain" in forms and forms["typed"] == forms["plain"]:
+                del forms["needs_types"], forms["typed"]
     return forms
 
 
@@ -160,6 +166,6 @@ def attributes_of(environment: Any, bytes_max: int, *, has_types: bool) -> dict[
     forms = {name: forms_of(environment, name, bytes_max, has_types=has_types) for name in names}
     public, bytes_left = fitting({name: it["plain"] for name, it in forms.items() if "plain" in it}, bytes_max)
     values, _ = fitting({name: it["typed"] for name, it in forms.items() if "typed" in it}, bytes_left)
-    uncopied = [name for name in names if name not in public and name not in values]
+    uncopied = [name for name in names if name not in values and (name not in public or "needs_types" in forms[name])]
     state = {"class": place_of(type(environment)), "values": values, "uncopied": uncopied}
     return {**public, STATE: state} if has_types else public

@@ -74,6 +74,7 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
     Ok(match builtin.clone() {
         Builtin::ExactMatch { column, extract, ignore_case } => {
             let extract = extract.as_deref().map(Pattern::new).transpose()?;
+            let extracts = extract.is_some();
             let of_texts = move |answer: &RewardInput, expected: &str| {
                 let text =
                     extract.as_ref().map_or(judged(answer), |p| p.subject(answer)).trim_end();
@@ -83,11 +84,15 @@ fn compile(builtin: &Builtin) -> Result<Function, String> {
             };
             Box::new(move |answers| {
                 columns::require(answers, &column)?;
-                let score = |answer: &RewardInput| match expected_calls(answer, &column) {
-                    Some(calls) => {
-                        Ok(Some(calls.are_made(first_calls(answer), answer.reply()).into()))
+                let score = |answer: &RewardInput| {
+                    let (cell, made) = (columns::cell(answer, &column), first_calls(answer));
+                    // A model may be meant to write the JSON text of calls as its reply.
+                    let is_text = |it: &Value| it.is_string() && (extracts || made.is_empty());
+                    let cell = cell.filter(|it| !is_text(it));
+                    match cell.and_then(|it| ExpectedCalls::of(&it, &answer.columns)) {
+                        Some(calls) => Ok(Some(calls.are_made(made, answer.reply()).into())),
+                        None => best(answer, &column, &of_texts),
                     }
-                    None => best(answer, &column, &of_texts),
                 };
                 answers.iter().map(score).collect()
             })
@@ -159,10 +164,6 @@ fn best(
 fn first_calls(answer: &RewardInput) -> &[Value] {
     let first = answer.episode().and_then(|it| it.messages.first()?["tool_calls"].as_array());
     first.map_or(answer.tool_calls(), Vec::as_slice)
-}
-
-fn expected_calls(answer: &RewardInput, column: &str) -> Option<ExpectedCalls> {
-    ExpectedCalls::of(&columns::cell(answer, column)?, &answer.columns)
 }
 
 fn equal(found: &str, expected: &str, ignore_case: bool) -> bool {

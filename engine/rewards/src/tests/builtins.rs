@@ -277,3 +277,10 @@ fn exact_match_compares_an_expected_call_by_its_values() {
         assert_eq!(score_request(&json!("exact_match"), &request), Ok(vec![Some(score)]));
     }
 }
+
+#[test]
+fn exact_match_accepts_the_json_text_of_calls_as_a_reply() {
+    let text = r#"[{"name": "tide", "arguments": {}}]"#;
+    let request = request(&[text, "No."], &json!({"answer": text, "tools": "[]"}));
+    assert_eq!(score_request(&json!("exact_match"), &request), Ok(vec![Some(1.0), Some(0.0)]));
+}

@@ -233,13 +233,20 @@ fn arguments_arrive_in_the_types_of_their_hints() {
 fn a_python_reward_reads_private_attributes_in_their_types() {
     let source = include_str!("typed.py");
     let root = folder(&[("mine.py", source)]);
-    let bench = Bench::start(&root, &json!({"environment_factory": "mine.py:Shelf"}), None);
-    bench.ask(0, reset(&json!({}), 5));
-    let ToolReply::Close { attributes, .. } = bench.ask(0, ToolRequest::Close) else { panic!() };
-    let episode = Episode { environment: Some(attributes), ..Episode::default() };
-    let mut request = request(&["a"], &json!({}));
-    request.answers[0].parts = Some(AnswerParts::default().with_episode(Some(episode)));
+    let [request, long] = ["mine.py:Shelf", "mine.py:LongShelf"].map(|factory| {
+        let bench = Bench::start(&root, &json!({"environment_factory": factory}), None);
+        bench.ask(0, reset(&json!({}), 5));
+        let ToolReply::Close { attributes, .. } = bench.ask(0, ToolRequest::Close) else {
+            panic!()
+        };
+        let episode = Episode { environment: Some(attributes), ..Episode::default() };
+        let mut request = request(&["a"], &json!({}));
+        request.answers[0].parts = Some(AnswerParts::default().with_episode(Some(episode)));
+        request
+    });
     let project = Project::new(source);
+    let failed = ask(&mut project.own(&functions(&["has_pair"])), &long);
+    assert_fails(failed, "the environment's `pairs` did not reach the reward");
     assert_eq!(ask(&mut project.own(&functions(&["is_whole"])), &request).unwrap(), [[Some(1.0)]]);
     let failed = ask(&mut project.own(&functions(&["with_default"])), &request);
     assert_fails(failed, "the environment's `_lock` did not reach the reward");

@@ -59,6 +59,17 @@ class Shelf:
         return len(vars(self)["seen"])
 
 
+class LongShelf(Shelf):
+    """Its pairs fit as lists, but not as tuples."""
+
+    def reset(self) -> None:
+        self.pairs = [(i, i) for i in range(2500)]
+
+
+def has_pair(environments: list[Any]) -> list[float]:
+    return [float((1, 1) in it.pairs) for it in environments]
+
+
 def is_whole(environments: list[Any]) -> list[float]:
     [it] = map(copy.deepcopy, environments)
     same = all(getattr(it, name) == value and type(getattr(it, name)) is type(value) for name, value in state().items())
