@@ -27,7 +27,8 @@ use crate::output::{PromotionJson, promotion_lines, to_json};
 /// then decides, by the main score. The alias also stays if somebody has moved it meanwhile.
 ///
 /// The exit status is 0 if the version has the alias afterwards, and 3 if it is not promoted. The history
-/// in `model show` keeps the evidence. An alias that does not exist yet is set without a test.
+/// in `model show` keeps the evidence. An alias that does not exist yet is set without a new test, unless
+/// the version scores 0 in all its stored tests.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("files").args(["better_on", "no_worse_on"]).multiple(true).required(true)))]
 pub(crate) struct Promote {
