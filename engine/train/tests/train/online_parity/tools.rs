@@ -159,6 +159,17 @@ impl Observer for Replay {
     }
 }
 
+/// Adds the one malformed call among the `completions` to the metrics of TRL, which counts neither it nor its failure.
+fn with_malformed_call(mut log: Value, completions: usize) -> Value {
+    let [calls, failures] = ["tools/call_frequency", "tools/failure_frequency"];
+    if let Some((frequency, share)) = log[calls].as_f64().zip(log[failures].as_f64()) {
+        let run = frequency * completions as f64;
+        log[calls] = ((run + 1.0) / completions as f64).into();
+        log[failures] = ((share * run + 1.0) / (run + 1.0)).into();
+    }
+    log
+}
+
 /// Repeats the run `name`. Metrics that begin with one of `others` are not compared.
 fn assert_follows(name: &str, others: &[&str]) {
     let trl = Fixture::read("tools");
@@ -183,7 +194,8 @@ fn assert_follows(name: &str, others: &[&str]) {
             ("learning_rate", step.learning_rate),
         ];
         found.extend(own.map(|(name, value)| (name.to_owned(), value)));
-        assert_metrics(&format!("{name}, step {}", step.step), &found, log, others, TOLERANCE);
+        let log = with_malformed_call(log.clone(), completions.len());
+        assert_metrics(&format!("{name}, step {}", step.step), &found, &log, others, TOLERANCE);
     }
     // One step of SGD at the rate 1 moves each parameter by its gradient.
     let (run, _) = case.run(&completions, &json!({"max_steps": 1, "learning_rate": 1.0}));
