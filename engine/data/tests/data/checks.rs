@@ -157,7 +157,8 @@ fn the_first_remedy_for_unknown_columns_is_complete() {
     ] {
         let error = bench.load(row.to_string(), "").unwrap_err().to_string();
         let (_, remedy) = error.split_once("in the recipe, set ").unwrap();
-        let keys = Vec::from_iter(remedy.split('`').skip(1).step_by(2)).join("\n");
+        let first = remedy.split("; if ").next().unwrap();
+        let keys = Vec::from_iter(first.split('`').skip(1).step_by(2)).join("\n");
         let shown = bench.shown(&bench.load(row.to_string(), &keys).unwrap()).concat();
         assert!(shown.contains("Why?") && shown.contains("At sea."), "{keys}: {shown}");
         assert!(!shown.contains("role"), "{keys}: {shown}");
