@@ -39,7 +39,7 @@ pub struct Episode {
     /// Finite result of the environment's `get_reward`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reward: Option<f64>,
-    /// Public attributes of the environment at the end, which Python rewards get as `environments`.
+    /// Attributes of the environment at the end, which Python rewards get as `environments`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub environment: Option<Map<String, Value>>,
 }
