@@ -3,11 +3,12 @@
 
 use std::sync::LazyLock;
 
-use fleetune_spec::calls::function_of;
 use regex::Regex;
 use serde_json::Value;
 
+use super::schemas::name_of;
 use super::texts::{Notation, after_gap};
+use crate::chat::template::CallSyntax;
 use crate::literal::split_literal;
 
 const LIST: [&str; 2] = ["<tools>", "</tools>"];
@@ -73,11 +74,9 @@ fn of_hermes(system: &str, has_tools: bool) -> Option<Description> {
             rest: system.into(),
         });
     }
-    let has_other_notation = !system.contains("<tool_call>")
+    let has_other_notation = !system.contains(CallSyntax::Json.pair()[0])
         && [before, after].iter().any(|it| OTHER_NOTATION.is_match(it));
-    if has_other_notation
-        || !has_tools && !schemas.iter().all(|it| function_of(it)["name"].is_string())
-    {
+    if has_other_notation || !has_tools && !schemas.iter().all(|it| name_of(it).is_string()) {
         return None;
     }
     let after = match after.split_once(CALL_SCHEMA) {
