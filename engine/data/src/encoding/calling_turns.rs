@@ -1,4 +1,4 @@
-//! Turns with calls inside a conversation, which an evaluation asks for besides the last answer.
+//! Assistant messages with tool calls, which an evaluation scores in addition to the last answer.
 
 use serde_json::Value;
 

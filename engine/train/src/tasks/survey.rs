@@ -184,8 +184,8 @@ impl Survey {
         self.rows - self.calling_turns
     }
 
-    /// Leaves a training row only its loss and its scores if it expects no answer, or if other rows do. Beside calls,
-    /// that also holds for sentences, which hardly any reply repeats, and which would hide the share of right calls.
+    /// Leaves a training row only its loss and its scores if it expects no answer, or if other rows do. In a file with
+    /// tool calls, that also holds for sentences, which hardly any reply repeats, and which would hide the share of right calls.
     /// A row that answers in sentences although it has tools expects only that no call is made.
     pub(super) fn restrict(&self, mut item: Item) -> Item {
         if self.has_read_calls && item.may_decline && item.expects_sentences() {

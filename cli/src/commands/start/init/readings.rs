@@ -195,7 +195,7 @@ impl<'a> Readings<'a, '_> {
                 || has_messages(it);
             let is_copy = used.iter().any(|whole| contains(whole, it))
                 || used.iter().all(|part| contains(it, part));
-            // Beside pairs, an `output` is the answer from which they were made.
+            // In preference data, an `output` column is the answer from which the pair was made.
             let is_answer = format == DataFormat::Preference && it.is_called(words::ANSWERS);
             is_text && !is_copy && !is_answer
         });

@@ -204,7 +204,7 @@ impl Reader<'_> {
     }
 }
 
-/// Moves the calls of a `message` without a text to an answer that it follows directly. Returns whether it has.
+/// Moves the calls of a `message` without a text to an answer that it follows directly. Returns whether any calls were moved.
 fn join_calls(message: &mut Object, read: &mut [Value]) -> bool {
     let Some(Value::Object(last)) = read.last_mut() else { return false };
     let is_joined = role_name(last).and_then(Role::of) == Some(Role::Assistant)

@@ -26,7 +26,7 @@ pub(super) fn name_of(tool: &Value) -> &Value {
     &function_of(tool)["name"]
 }
 
-/// Moves the column `functions` of OpenAI's earlier format into the tools. Returns whether it had any new one.
+/// Moves the column `functions` of OpenAI's earlier format into the tools. Returns whether the row gained a tool.
 pub(super) fn take_functions(row: &mut Object) -> bool {
     let functions = row.get("functions").and_then(listed);
     let Some(functions) = functions.filter(|all| all.iter().all(|it| name_of(it).is_string()))
