@@ -1,4 +1,4 @@
-// Gates, f(g) · x, and attention sinks, as src/ops/gates.rs defines them.
+// Gates, f(g) · x, xIELU and attention sinks, as src/ops/gates.rs defines them.
 #include "device.cuh"
 
 namespace gates {
@@ -74,6 +74,29 @@ extern "C" __global__ void shared_gate_backward(
     for (unsigned i = threadIdx.x % WARP; i < n; i += WARP) sum += value_backward(x, dy, dx, at * n + i, factor.value, f);
     sum = warp_sum(sum);
     if (threadIdx.x % WARP == 0) dg.store(at, sum * factor.derivative);
+}
+
+// As `XieluPart` in src/ops/gates.rs.
+enum XieluPart : unsigned { VALUE, BY_INPUT, BY_ALPHA_P, BY_ALPHA_N };
+
+__device__ inline Activated softplus(float a) { return {a > 20.0f ? a : log1pf(expf(a)), sigmoid(a).value}; }
+
+// y = dy · a part of xIELU of x; without dy, that part. One thread per element.
+extern "C" __global__ void xielu(
+    Array x, Array dy, Array alpha_p, Array alpha_n, Array y, size_t count, unsigned part, float beta, float eps
+) {
+    size_t at = thread_index();
+    if (at >= count) return;
+    float input = x.load(at);
+    bool is_positive = input > 0;
+    Activated alpha = softplus(is_positive ? alpha_p.load(0) : alpha_n.load(0));
+    float factor = is_positive ? alpha.value : beta + alpha.value;
+    float grown = expm1f(input < eps ? input : eps);
+    Activated curve = is_positive ? Activated{input * input, 2.0f * input} : Activated{grown - input, input < eps ? grown : -1.0f};
+    float result = part == VALUE ? factor * curve.value + beta * input
+        : part == BY_INPUT ? factor * curve.derivative + beta
+        : is_positive == (part == BY_ALPHA_P) ? alpha.derivative * curve.value : 0.0f;
+    y.store(at, dy.exists() ? dy.load(at) * result : result);
 }
 
 // lse = ln(e^lse + e^sink), and `out` shrinks to match. One warp per token and head.

@@ -226,6 +226,7 @@ std::map<std::string, Compiled> kernels = {
     INDEPENDENT(elementwise, soft_cap_backward),
     INDEPENDENT(gates, gate),
     INDEPENDENT(gates, gate_backward),
+    INDEPENDENT(gates, xielu),
     INDEPENDENT(gemm_f32, sum_parts),
     INDEPENDENT(indexer, cache_groups),
     INDEPENDENT(indexer, pool_keys),

@@ -7,7 +7,7 @@ use fleetune_basics::Gate;
 use crate::tensor::{DType, Tensor};
 use crate::{EngineError, Result};
 
-/// Gates and attention sinks. Tensors are contiguous; each is f32 or bf16, whatever the backend's
+/// Gates, xIELU and attention sinks. Tensors are contiguous; each is f32 or bf16, whatever the backend's
 /// activations are. On the CPU the result of a row does not depend on the other rows.
 ///
 /// # Errors
@@ -30,6 +30,16 @@ pub trait GateOps: Debug + Send + Sync {
     /// Computes the dot products of `m` consecutive parts of each row: f32 `[T, m]` from two `[T, m·n]`.
     fn dots(&self, a: &Tensor, b: &Tensor, m: usize) -> Result<Tensor>;
 
+    /// Computes `part` of `f` for each element of `x`, `[T, n]`, times that of `dy` if it is given. The
+    /// result has the dtype of `x`.
+    fn xielu(
+        &self,
+        f: Xielu<'_>,
+        part: XieluPart,
+        x: &Tensor,
+        dy: Option<&Tensor>,
+    ) -> Result<Tensor>;
+
     /// Adds a score without a value to the softmax of each head (gpt-oss), given the results of
     /// [`Backend::attention`](super::Backend::attention): `lse ← ln(e^lse + e^sink)`, and `out` shrinks
     /// to match, both in place. `sinks` is f32 `[heads]`. The backward pass of attention then needs no
@@ -45,6 +55,36 @@ pub trait GateOps: Debug + Send + Sync {
         lse: &Tensor,
         sinks: &Tensor,
     ) -> Result<Tensor>;
+}
+
+/// The activation function of Apertus (arXiv 2411.13010), with `s` for softplus:
+///
+/// ```text
+///   x > 0:  beta · x + s(alpha_p) · x²
+///   else:   beta · x + (beta + s(alpha_n)) · (e^min(x, eps) − 1 − x)
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Xielu<'a> {
+    /// `alpha_p` and `alpha_n`, each f32 `[1]`. They stay on the device, because training changes them.
+    pub alphas: [&'a Tensor; 2],
+    pub beta: f32,
+    pub eps: f32,
+}
+
+/// The value of [`Xielu`], or one of its derivatives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum XieluPart {
+    Value,
+    ByInput,
+    ByAlphaP,
+    ByAlphaN,
+}
+
+/// Checks the operands of [`GateOps::xielu`].
+pub(super) fn check_xielu(f: Xielu<'_>, x: &Tensor, dy: Option<&Tensor>) -> Result<()> {
+    f.alphas.iter().try_for_each(|it| check("a parameter of xIELU", it, &[1], &[DType::F32]))?;
+    part_width("the input of xIELU", x, 1)?;
+    dy.map_or(Ok(()), |dy| check("the gradient of xIELU", dy, x.dims(), &FLOATS))
 }
 
 /// Element types of gates and values.

@@ -61,7 +61,7 @@ pub use deferred::DeferredRows;
 pub use dropout::DropoutMask;
 pub use experts::{ExpertOps, GroupedLinear};
 pub use experts_reference::ExpertsReference;
-pub use gates::GateOps;
+pub use gates::{GateOps, Xielu, XieluPart};
 pub use index::{IndexOps, IndexShape};
 pub(crate) use last_keys::LastKeys;
 pub use paged_span::PagedSpan;

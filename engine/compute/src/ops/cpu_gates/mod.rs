@@ -1,16 +1,17 @@
-//! Gates and attention sinks on the CPU. Small inputs, such as those of decoding, stay on the calling
+//! Gates, xIELU and attention sinks on the CPU. Small inputs, such as those of decoding, stay on the calling
 //! thread.
 
 #[cfg(test)]
 mod tests;
+mod xielu;
 
 use fleetune_basics::Gate;
 use rayon::prelude::*;
 
-use super::GateOps;
 use super::cpu_math::gate::{Clamp, activate, multiply, multiply_backward};
-use super::gates::{dot_width, head_width, values_per_gate};
+use super::gates::{check_xielu, dot_width, head_width, values_per_gate};
 use super::reduce::dot;
+use super::{GateOps, Xielu, XieluPart};
 use crate::Result;
 use crate::tensor::Tensor;
 use crate::tensor::element::{Element, dispatch_dtype};
@@ -151,6 +152,17 @@ impl GateOps for CpuGates {
         let n = dot_width(a, b, m)?;
         let dots = dispatch_dtype!(a, A => dispatch_dtype!(b, B => dots::<A, B>(a, b, n)))?;
         tensor(dots, &[a.dim(0)?, m])
+    }
+
+    fn xielu(
+        &self,
+        f: Xielu<'_>,
+        part: XieluPart,
+        x: &Tensor,
+        dy: Option<&Tensor>,
+    ) -> Result<Tensor> {
+        check_xielu(f, x, dy)?;
+        dispatch_dtype!(x, X => dispatch_dtype!(dy.unwrap_or(x), D => xielu::compute::<X, D>(f, part, x, dy)))
     }
 
     fn add_sinks(&self, out: &Tensor, lse: &Tensor, sinks: &Tensor) -> Result<()> {

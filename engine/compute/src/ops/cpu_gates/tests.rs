@@ -95,6 +95,34 @@ fn gates_match_their_formulas_and_finite_differences() {
 }
 
 #[test]
+fn xielu_matches_its_formula_and_finite_differences() {
+    let formula = |[x, p, n]: [f64; 3]| {
+        let softplus = |a: f64| a.exp().ln_1p();
+        let negative = (0.4 + softplus(n)) * (x.min(-0.1).exp_m1() - x);
+        0.4 * x + if x > 0.0 { softplus(p) * x * x } else { negative }
+    };
+    for (dtype, [p, n]) in [(DType::F32, [0.25, -1.0]), (DType::BF16, [24.0, 0.5])] {
+        let alphas = [p, n].map(|it| tensor(vec![it as f32], &[1]).unwrap());
+        let f = Xielu { alphas: alphas.each_ref(), beta: 0.4, eps: -0.1 };
+        let (x, dy) = (numbers(&[3, 901], 1).to_dtype(dtype).unwrap(), numbers(&[3, 901], 2));
+        let values = Vec::from_iter(elements(&x).into_iter().map(|x| formula([x, p, n])));
+        assert_near(&CpuGates.xielu(f, XieluPart::Value, &x, None).unwrap(), &values, "the value");
+        let parts = [XieluPart::ByInput, XieluPart::ByAlphaP, XieluPart::ByAlphaN];
+        for (index, part) in parts.into_iter().enumerate() {
+            let term = |(x, dy): (f64, f64)| {
+                let at = [x, p, n];
+                let with =
+                    |new| formula(std::array::from_fn(|i| if i == index { new } else { at[i] }));
+                dy * derivative(with, at[index])
+            };
+            let expected = Vec::from_iter(elements(&x).into_iter().zip(elements(&dy)).map(term));
+            let found = CpuGates.xielu(f, part, &x, Some(&dy)).unwrap();
+            assert_near(&found, &expected, &format!("{part:?} in {dtype:?}"));
+        }
+    }
+}
+
+#[test]
 fn extreme_gates_stay_finite_and_nan_stays_nan() {
     let g = tensor(vec![0.0, 1e-9, -1e-9, 1e4, -1e4, f32::NAN], &[1, 6]).unwrap();
     let ones = tensor(vec![1f32; 6], &[1, 6]).unwrap();

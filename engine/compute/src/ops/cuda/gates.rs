@@ -1,4 +1,4 @@
-//! Gates and attention sinks, by `kernels/gates.cu`.
+//! Gates, xIELU and attention sinks, by `kernels/gates.cu`.
 
 use fleetune_basics::Gate;
 
@@ -6,10 +6,10 @@ use super::Cuda;
 use crate::Result;
 use crate::gpu::launch::WARP;
 use crate::gpu::{Arg, Launch, Sum};
-use crate::ops::GateOps;
 use crate::ops::cpu_gates::CpuGates;
 use crate::ops::cpu_math::gate::Clamp;
-use crate::ops::gates::{dot_width, head_width, values_per_gate};
+use crate::ops::gates::{check_xielu, dot_width, head_width, values_per_gate};
+use crate::ops::{GateOps, Xielu, XieluPart};
 use crate::tensor::{DType, GpuTensor, Sample, Tensor, launch_checked, near, numbers};
 
 /// Returns the kernels' `Function`.
@@ -102,6 +102,35 @@ impl GateOps for Cuda {
     fn dots(&self, a: &Tensor, b: &Tensor, m: usize) -> Result<Tensor> {
         dot_width(a, b, m)?;
         Ok(self.dot_parts(a.on_gpu()?, b.on_gpu()?, m)?.into())
+    }
+
+    fn xielu(
+        &self,
+        f: Xielu<'_>,
+        part: XieluPart,
+        x: &Tensor,
+        dy: Option<&Tensor>,
+    ) -> Result<Tensor> {
+        check_xielu(f, x, dy)?;
+        let y = self.new_tensor(x.dims(), x.dtype())?;
+        let alphas = [f.alphas[0].on_gpu()?, f.alphas[1].on_gpu()?];
+        let args = [
+            Arg::In(x.on_gpu()?),
+            Arg::optional(dy.map(Tensor::on_gpu).transpose()?),
+            Arg::In(alphas[0]),
+            Arg::In(alphas[1]),
+            Arg::Out(&y),
+            Arg::U64(y.count() as u64),
+            Arg::U32(part as u32),
+            Arg::F32(f.beta),
+            Arg::F32(f.eps),
+        ];
+        launch_checked(&Launch::each("xielu", y.count(), &args), &[&y], &|sample| {
+            let [p, n] = alphas.map(|it| sample.check.whole(it));
+            let (f, dy) = (Xielu { alphas: [&p?, &n?], ..f }, optional_rows(sample, dy)?);
+            near(&[&CpuGates.xielu(f, part, &sample.of(x.on_gpu()?)?, dy.as_ref())?])
+        })?;
+        Ok(y.into())
     }
 
     fn add_sinks(&self, out: &Tensor, lse: &Tensor, sinks: &Tensor) -> Result<()> {

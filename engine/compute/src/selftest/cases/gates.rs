@@ -1,4 +1,4 @@
-//! Gates and attention sinks.
+//! Gates, xIELU and attention sinks.
 
 use fleetune_basics::Gate;
 
@@ -7,6 +7,7 @@ use super::super::random::TensorRng;
 use super::super::size::Size;
 use super::{FUNCTION, SUM};
 use crate::Result;
+use crate::ops::{Xielu, XieluPart};
 
 const GATES: [Gate; 6] = [
     Gate::Identity,
@@ -24,6 +25,7 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
     let (x, dy, g) = (wide()?, wide()?, wide()?);
     let (of_heads, sinks) =
         (elements.tensor(&[tokens, heads], 3.0)?, elements.tensor(&[heads], 3.0)?);
+    let alphas = vec![elements.tensor(&[1], 1.0)?, elements.tensor(&[1], 1.0)?];
     let floats = |passes: usize| Work::Floats(passes * tokens * heads * head_dim);
     let with = |gates| vec![x.clone(), dy.clone(), gates];
     Ok(vec![
@@ -43,6 +45,22 @@ pub(super) fn cases(size: &Size) -> Result<Vec<Case>> {
             let (y, dots) = (gates.gate(f, &t[2], Some(&t[0]))?, gates.dots(&t[0], &t[1], heads)?);
             Ok([y, dots, dg].into_iter().chain(dx).collect())
         })
+        .with_activations(&[0, 1]),
+        Case::new(
+            "xIELU",
+            FUNCTION,
+            floats(11),
+            [vec![x.clone(), dy.clone()], alphas].concat(),
+            |ops, t| {
+                let f = Xielu { alphas: [&t[2], &t[3]], beta: 0.5, eps: -1e-6 };
+                let derivatives = [XieluPart::ByInput, XieluPart::ByAlphaP, XieluPart::ByAlphaN];
+                let parts = derivatives
+                    .map(|part| (part, Some(&t[1])))
+                    .into_iter()
+                    .chain([(XieluPart::Value, None)]);
+                parts.map(|(part, dy)| ops.gates().xielu(f, part, &t[0], dy)).collect()
+            },
+        )
         .with_activations(&[0, 1]),
         Case::new("sinks", SUM, floats(4), [with(of_heads), vec![sinks]].concat(), |ops, t| {
             let [out, dout, lse, sinks] = t else { return Ok(Vec::new()) };
