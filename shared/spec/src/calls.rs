@@ -12,8 +12,14 @@ use crate::literal;
 /// Column with BFCL's accepted values: `[{"NAME": {"ARGUMENT": [VALUE, …]}}]`. The value `""` accepts no argument.
 pub const GROUND_TRUTH: &str = "ground_truth";
 /// Marks that begin calls in the notations of chat templates.
-const OPENINGS: [&str; 5] =
-    ["<tool_call>", "<|tool_call>", "[TOOL_CALLS]", "<|tool_call_start|>", "<function_calls>"];
+const OPENINGS: [&str; 6] = [
+    "<tool_call>",
+    "<|tool_call>",
+    "[TOOL_CALLS]",
+    "<|tool_call_start|>",
+    "<function_calls>",
+    "to=functions.",
+];
 
 type Fields = Map<String, Value>;
 

@@ -92,7 +92,8 @@ impl HarmonyParser {
         true
     }
 
-    /// Moves the first bytes of `held` into the reply. The body of an invalid call is text.
+    /// Moves the first bytes of `held` into the reply. An invalid call is text, which keeps its
+    /// recipient if the model has tools, so that it counts as a malformed call.
     fn take_body(&mut self, bytes: usize, reply: &mut ReplyParts) {
         let body: String = self.held.drain(..bytes).collect();
         let call = |recipient: &str| {
@@ -104,9 +105,28 @@ impl HarmonyParser {
             Section::Reasoning => reply.reasoning += &self.reasoning.push(&body),
             Section::Call(recipient) => match call(recipient) {
                 Some(call) => reply.calls.push(call),
-                None => reply.content += &body,
+                None if self.functions.is_empty() => reply.content += &body,
+                None => reply.content += &format!("to={recipient} {body}"),
             },
             Section::Header | Section::Text => reply.content += &body,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_spec::calls::malformed_calls;
+
+    use super::super::function::any_other;
+    use super::*;
+
+    #[test]
+    fn a_call_with_broken_arguments_is_malformed() {
+        for (arguments, counts) in [("{}", [1, 0]), ("{\"a\": ", [0, 1])] {
+            let text =
+                format!("<|channel|>commentary to=functions.f json{MESSAGE}{arguments}<|call|>");
+            let reply = HarmonyParser::new([any_other()].into(), false).push(&text, true);
+            assert_eq!([reply.calls.len(), malformed_calls(&reply.content)], counts, "{text}");
         }
     }
 }
