@@ -299,6 +299,11 @@ class Environment(SimpleNamespace):
         for name in self.__uncopied:
             vars(self).pop(name, None)
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Lets `isinstance` and a method's `super()` take the copy for an object of the environment's class."""
+        return self.__class or Environment
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Lets `copy` keep the slots, which the method of the base class forgets."""
         return Environment, (), (vars(self), {f"_Environment__{it}": getattr(self, f"_Environment__{it}") for it in ("class", "uncopied")})

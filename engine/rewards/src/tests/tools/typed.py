@@ -51,12 +51,17 @@ def state() -> dict[str, Any]:
     }
 
 
-class Shelf:
+class Store:
+    def _size(self) -> int:
+        return len(vars(self)["seen"])
+
+
+class Shelf(Store):
     def reset(self) -> None:
         vars(self).update(state(), _lock=threading.Lock())
 
     def _size(self) -> int:
-        return len(vars(self)["seen"])
+        return 2 * super()._size()
 
 
 class LongShelf(Shelf):
@@ -73,7 +78,7 @@ def has_pair(environments: list[Any]) -> list[float]:
 def is_whole(environments: list[Any]) -> list[float]:
     [it] = map(copy.deepcopy, environments)
     same = all(getattr(it, name) == value and type(getattr(it, name)) is type(value) for name, value in state().items())
-    return [float(same and it._size() == 1 and it._lists["other"] == [] and not hasattr(it, "absent"))]
+    return [float(same and isinstance(it, Shelf) and it._size() == 2 and it._lists["other"] == [] and not hasattr(it, "absent"))]
 
 
 def with_default(environments: list[Any]) -> list[float]:
