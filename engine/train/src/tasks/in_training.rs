@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::Cursor;
 use std::path::Path;
 
-use fleetune_analysis::labels::{MACRO_F1, are_labels_beside_long};
+use fleetune_analysis::labels::are_labels_beside_long;
 use fleetune_analysis::spoiled::{SpoiledRows, Spoiler};
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::rows::options::plain_text_in;
@@ -19,7 +19,9 @@ use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
-use fleetune_shared::recipe::{Objective, eval_metric_name, is_task_metric, task_metrics};
+use fleetune_shared::recipe::{
+    Objective, eval_metric_name, is_metric_of_labels, is_task_metric, task_metrics,
+};
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
@@ -67,7 +69,7 @@ fn require_metric<'a>(
     }
     let measured = metrics(&scores.values());
     let metric = eval_metric_name(&recipe.evaluation.best.metric);
-    if is_task_metric(&metric) && !selects_by_labels(recipe) && !measured.contains_key(&metric) {
+    if is_task_metric(&metric) && !is_metric_of_labels(&metric) && !measured.contains_key(&metric) {
         return Err(EngineError::input(format!(
             "the rows of `eval_tasks` give `{}`, but not `{metric}`; choose one of these metrics, or add rows \
              with `choices` for accuracy, or with `answer` or `pattern` for exact match, which training rows give \
@@ -85,10 +87,6 @@ fn repeats_eval_loss(recipe: &Recipe) -> bool {
     matches!(recipe.objective, Objective::Sft(_))
         && settings.tasks.as_ref().is_some_and(|tasks| tasks.file().is_none())
         && eval_metric_name(&settings.best.metric) != "eval_tasks_loss"
-}
-
-fn selects_by_labels(recipe: &Recipe) -> bool {
-    eval_metric_name(&recipe.evaluation.best.metric) == eval_metric_name(MACRO_F1)
 }
 
 /// Checks that the tasks expect labels, if the recipe's `metric_for_best_model` needs them. `advice` makes their
@@ -112,7 +110,7 @@ fn require_labels(
         Texts::Choices { choices, answer, .. } => Some(choices[*answer].clone()),
         Texts::Bare(_) | Texts::Example(_) => None,
     };
-    if !selects_by_labels(recipe) {
+    if !is_metric_of_labels(&recipe.evaluation.best.metric) {
         return Ok(());
     }
     let judged = Vec::from_iter(tasks.iter().filter(|it| it.item.is_judged()));

@@ -114,6 +114,12 @@ pub fn eval_metric_name(metric: &str) -> String {
     if metric.starts_with("eval_") { metric.to_owned() } else { format!("eval_{metric}") }
 }
 
+/// Returns whether `metric` needs tasks whose answers are labels.
+#[must_use]
+pub fn is_metric_of_labels(metric: &str) -> bool {
+    eval_metric_name(metric) == MACRO_F1.0
+}
+
 /// Returns the reward whose mean on held-out rows a metric is: `NAME` of `eval_rewards/NAME/mean`.
 #[must_use]
 pub fn reward_of_metric(metric: &str) -> Option<&str> {

@@ -54,7 +54,8 @@ pub use error::{RecipeError, advice};
 pub use file::RecipeKeys;
 pub use generate::response_schema;
 pub use metric::{
-    Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric, task_metrics,
+    Ranking, TASK_METRICS, eval_metric_name, is_metric_of_labels, is_task_metric, reward_of_metric,
+    task_metrics,
 };
 pub use policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 pub use read::{nearest_key, read_recipe_values, read_values, read_values_with, schema, synonym};

@@ -1,8 +1,7 @@
 //! Number of a run's evaluations, by what one costs beside the training.
 
-use fleetune_analysis::labels::MACRO_F1;
 use fleetune_estimate::evaluation_cost::evaluation_cost;
-use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::recipe::is_metric_of_labels;
 use fleetune_shared::{Device, Recipe};
 
 /// Answers in a decoding pass. Short ones reach 64 on a GPU, and a CPU has 8.
@@ -93,9 +92,7 @@ impl Validation {
                 .max(round_interval(steps));
         }
         // One lucky row would choose the weights, often those of an early step at a high learning rate.
-        let selects_by_f1 =
-            eval_metric_name(&recipe.evaluation.best.metric) == eval_metric_name(MACRO_F1);
-        if selects_by_f1 && self.has_few_of_small_classes {
+        if is_metric_of_labels(&recipe.evaluation.best.metric) && self.has_few_of_small_classes {
             return steps;
         }
         let mut allowed = SHARE * self.trained_tokens(recipe, steps);
