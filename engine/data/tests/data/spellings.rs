@@ -1,10 +1,11 @@
 //! Published spellings of calls, results and schemas, against the form that transformers documents.
 
 use fleetune_data::encoding::calling_turns::CallingTurn;
-use fleetune_data::{Markup, ModelFormat, RowReader, RowRules};
+use fleetune_data::{Markup, ModelFormat, RowReader, RowRules, preview};
 use fleetune_test_support::FamilyTemplate;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::bench::{Bench, rows};
@@ -23,14 +24,16 @@ const ARGUMENTS: [[&str; 4]; 4] = [
 ];
 const NAMES: [&str; 2] = ["tide", "wind"];
 
+#[derive(Deserialize)]
 struct Call {
     id: String,
-    name: &'static str,
+    name: String,
     arguments: Value,
     result: String,
 }
 
 /// A question, the calls that answer it, and the reply to their results.
+#[derive(Deserialize)]
 struct Round {
     question: String,
     calls: Vec<Call>,
@@ -53,7 +56,7 @@ fn draw(seed: u64) -> Vec<Round> {
             let arguments = ARGUMENTS.iter().zip(values).take(1 + below(4));
             calls.push(Call {
                 id: format!("call{round}0{call}00"),
-                name: NAMES[below(2)],
+                name: NAMES[below(2)].into(),
                 arguments: arguments
                     .map(|(it, value)| (it[0].to_owned(), value))
                     .collect::<Map<_, _>>()
@@ -119,13 +122,15 @@ fn messages(rounds: &[Round], middle: impl Fn(&Round) -> Vec<Value>) -> Vec<Valu
     rounds.iter().flat_map(turns).collect()
 }
 
-/// Which of the optional parts a spelling has.
-#[derive(Clone, Copy, Default)]
-struct Parts {
-    ids: bool,
-    names: bool,
+/// The optional part that a spelling has.
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Parts {
+    Plain,
+    Ids,
+    Names,
     /// It ends with its first calls.
-    only_calls: bool,
+    OnlyCalls,
 }
 
 fn standard(rounds: &[Round], parts: Parts) -> Value {
@@ -137,21 +142,26 @@ fn standard(rounds: &[Round], parts: Parts) -> Value {
     };
     let mut messages = messages(rounds, |round| {
         let call = |it: &Call| {
-            with(json!({"type": "function", "function": bare(it)}), "id", &it.id, parts.ids)
+            with(
+                json!({"type": "function", "function": bare(it)}),
+                "id",
+                &it.id,
+                parts == Parts::Ids,
+            )
         };
         let result = |it: &Call| {
             let result = with(
                 json!({"role": "tool", "content": it.result}),
                 "tool_call_id",
                 &it.id,
-                parts.ids,
+                parts == Parts::Ids,
             );
-            with(result, "name", it.name, parts.names)
+            with(result, "name", &it.name, parts == Parts::Names)
         };
         let calls = json!({"role": "assistant", "content": "", "tool_calls": each(round, call)});
         [vec![calls], each(round, result)].concat()
     });
-    messages.truncate(if parts.only_calls { 2 } else { usize::MAX });
+    messages.truncate(if parts == Parts::OnlyCalls { 2 } else { usize::MAX });
     json!({"system": SYSTEM, "messages": messages, "tools": tools()})
 }
 
@@ -317,7 +327,7 @@ fn bfcl(rounds: &[Round]) -> Value {
             .unwrap()
             .iter()
             .map(|(key, value)| (key.clone(), json!(["", value, 0])));
-        json!({it.name: Map::from_iter(fields)})
+        json!({it.name.as_str(): Map::from_iter(fields)})
     };
     let question = json!([[{"role": "system", "content": SYSTEM}, user(&rounds[0].question)]]);
     json!({"question": question, "function": functions(2, "parameters"), "ground_truth": each(&rounds[0], accepted)})
@@ -331,26 +341,54 @@ fn tokens(bench: &Bench, row: &Value) -> Result<Vec<fleetune_data::Row>, String>
         .map_err(|why| why.to_string())
 }
 
+/// A name, a writer, its parts, and whether a turn can have several calls.
+type Spelling = (&'static str, fn(&[Round]) -> Value, Parts, bool);
+
+const SPELLINGS: [Spelling; 11] = [
+    ("OpenAI", openai, Parts::Ids, true),
+    ("OpenAI's functions", earlier_openai, Parts::Names, false),
+    ("Anthropic", anthropic, Parts::Ids, true),
+    ("LangChain", langchain, Parts::Ids, true),
+    ("ms-swift", ms_swift, Parts::Plain, true),
+    ("LLaMA-Factory", llama_factory, Parts::Plain, true),
+    ("Hermes", hermes, Parts::Names, true),
+    ("ToolACE", toolace, Parts::Names, true),
+    ("glaive", glaive, Parts::Plain, false),
+    ("xLAM", xlam, Parts::OnlyCalls, true),
+    ("BFCL", bfcl, Parts::OnlyCalls, true),
+];
+
+#[test]
+fn every_spelling_gives_the_text_that_transformers_makes_of_the_standard_form() {
+    #[derive(Deserialize)]
+    struct Rendered {
+        family: String,
+        parts: Parts,
+        rounds: Vec<Round>,
+        text: String,
+    }
+    let lines = include_str!("../../../../tests/fixtures/templates/calls.jsonl");
+    let all = Vec::from_iter(lines.lines().map(|it| serde_json::from_str::<Rendered>(it).unwrap()));
+    for of_family in all.chunk_by(|a, b| a.family == b.family) {
+        let bench = bench(&FamilyTemplate::named(&of_family[0].family));
+        for (name, spelled, parts, is_parallel) in SPELLINGS {
+            let has_one_call = |it: &Rendered| it.rounds.iter().all(|it| it.calls.len() == 1);
+            let Rendered { family, rounds, text, .. } = of_family
+                .iter()
+                .find(|it| it.parts == parts && (is_parallel || has_one_call(it)))
+                .unwrap();
+            // A template that rewrites earlier turns gives each answer a row, and the last has all turns.
+            let whole = tokens(&bench, &spelled(rounds)).unwrap().pop().unwrap();
+            let found = preview(&whole, &bench.tokenizer).unwrap().into_iter().map(|it| it.text);
+            // Gemma's prompt ends with empty reasoning, so an answer is learned after it.
+            let found = String::from_iter(found).replace("<|channel>thought\n<channel|>", "");
+            assert_eq!(found.trim_end(), text.trim_end(), "{family}, {name}");
+        }
+    }
+}
+
 #[test]
 fn every_spelling_gives_the_tokens_and_labels_of_the_standard_form() {
-    type Spelling = (&'static str, fn(&[Round]) -> Value, Parts, bool);
-    let plain = Parts::default();
-    let [ids, names] = [Parts { ids: true, ..plain }, Parts { names: true, ..plain }];
-    let only_calls = Parts { only_calls: true, ..plain };
-    // The last value says whether a turn can have several calls.
-    let spellings: [Spelling; 11] = [
-        ("OpenAI", openai, ids, true),
-        ("OpenAI's functions", earlier_openai, names, false),
-        ("Anthropic", anthropic, ids, true),
-        ("LangChain", langchain, ids, true),
-        ("ms-swift", ms_swift, plain, true),
-        ("LLaMA-Factory", llama_factory, plain, true),
-        ("Hermes", hermes, names, true),
-        ("ToolACE", toolace, names, true),
-        ("glaive", glaive, plain, false),
-        ("xLAM", xlam, only_calls, true),
-        ("BFCL", bfcl, only_calls, true),
-    ];
     let mut families = FamilyTemplate::published();
     families.push(FamilyTemplate::like_lfm2());
     // One template for each notation of calls, and one that has none.
@@ -359,10 +397,10 @@ fn every_spelling_gives_the_tokens_and_labels_of_the_standard_form() {
     let benches =
         families.iter().map(|it| (it.name.as_str(), bench(it))).chain([("SmolLM2", Bench::new())]);
     for ((family, bench), seed) in benches.zip(0..) {
-        for ((name, spelled, parts, is_parallel), offset) in spellings.into_iter().zip(0..) {
+        for ((name, spelled, parts, is_parallel), offset) in SPELLINGS.into_iter().zip(0..) {
             let mut rounds = draw(seed * 100 + offset);
             // gpt-oss ends its turn with one call.
-            let is_parallel = is_parallel && !(family == "gptoss" && parts.only_calls);
+            let is_parallel = is_parallel && !(family == "gptoss" && parts == Parts::OnlyCalls);
             rounds.iter_mut().filter(|_| !is_parallel).for_each(|it| it.calls.truncate(1));
             let (row, usual) = (spelled(&rounds), standard(&rounds, parts));
             let expected = tokens(&bench, &usual).unwrap_or_else(|why| panic!("{family}: {why}"));
