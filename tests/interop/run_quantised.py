@@ -23,7 +23,7 @@ IDS = [7 + 37 * i % 500 for i in range(24)]
 # The libraries round weights or activations to 16 bits. Their logits may differ by this share of the adapter's change.
 TOLERANCE = 0.05
 # transformers 5.27 fails to convert the zero points of compressed-tensors' experts.
-NOT_IN_PEFT = ["experts-ct-asym"]
+NOT_IN_PEFT = ["experts-ct-asym", "experts-ct-6bit"]
 
 # GPTQModel fails with fewer workers, and would compile its layers with a C++ compiler.
 os.environ |= {"GPTQMODEL_CPU_WORKERS": "2", "TORCHDYNAMO_DISABLE": "1"}

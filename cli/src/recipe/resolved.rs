@@ -10,7 +10,7 @@ use fleetune_rewards::PythonFile;
 use fleetune_rewards::externals::project::PythonProject;
 use fleetune_shared::fit_model::unused_quantization_note;
 use fleetune_shared::job::training_job;
-use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
+use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names, scorer_targets};
 use fleetune_shared::recipe::settings::user_code::HasUserCode;
@@ -82,7 +82,7 @@ impl ResolvedRecipe {
         let unused_quantization = unused_quantization_note(&recipe, &spec);
         let recipe = recipe.fit_model(&spec)?;
         let trains_adapter = recipe.keys().kind().trains() && recipe.method.makes_adapter();
-        let unserved_base = if trains_adapter && has_packed_weights(&spec) {
+        let unserved_base = if trains_adapter && is_packed_checkpoint(&spec) {
             lint_base_at(&model.path)?.vllm_note()
         } else {
             None

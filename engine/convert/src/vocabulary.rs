@@ -16,7 +16,6 @@ use fleetune_model::{
     EMBEDDING, HEAD, WeightFiles, expected_tensors, has_weights, save_config_and_tokenizer, spec_of,
 };
 use fleetune_shared::ModelSpec;
-use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use safetensors::tensor::Dtype;
 
 use crate::merge::create_model_file;
@@ -37,7 +36,7 @@ pub enum SpareRows {
 ///
 /// In embedding and head, the row of each new token is the mean of those of the other tokens, as
 /// after transformers' `resize_token_embeddings`. `spare` decides about the spare rows of a padded
-/// table. A model without weights is copied without them. The 4-bit integers of AWQ, GPTQ and
+/// table. A model without weights is copied without them. The integers of AWQ, GPTQ and
 /// compressed-tensors are copied as they are, and all other quantised weights become floats.
 ///
 /// # Errors
@@ -52,10 +51,18 @@ pub fn add_tokens(
     let known_tokens = tokenizer.vocab_size();
     tokenizer.add_tokens(plain, special)?;
     let larger = |spec: &ModelSpec| {
+        if spec.features.head_rows.is_some() && tokenizer.vocab_size() > known_tokens {
+            return Err(EngineError::input(format!(
+                "this {} model cannot learn new tokens, because its head ends before the tokens of \
+                 images and sounds; use tokens that its tokenizer has, such as reserved ones",
+                spec.model_type
+            )));
+        }
         let larger =
             ModelSpec { vocab_size: spec.vocab_size.max(tokenizer.vocab_size()), ..spec.clone() };
         check_resizable(spec, &larger).map(|()| larger)
     };
+    let is_packed = fleetune_model::integer_settings(base)?.is_some();
     let (spec, dtype) = if has_weights(base)? {
         let files = WeightFiles::open(base)?;
         let spec = larger(files.spec())?;
@@ -65,12 +72,17 @@ pub fn add_tokens(
             SpareRows::Kept => stored_rows,
         };
         let new = first_new..tokenizer.vocab_size().max(first_new);
-        let dtype = write_weights(folder, &spec, &files, &new)?;
+        let dtype = if is_packed {
+            let table = |name: &str| with_means(&files.read(name)?, new.clone());
+            write_packed_copy(folder, &spec, &files, &table).map(|()| files.dtype(EMBEDDING))?
+        } else {
+            write_weights(folder, &spec, &files, &new)?
+        };
         (spec, dtype)
     } else {
         (larger(&spec_of(base)?)?, Dtype::F32)
     };
-    if has_packed_weights(&spec) {
+    if is_packed {
         save_packed_config_and_tokenizer(folder, &spec, base, dtype)?;
     } else {
         save_config_and_tokenizer(folder, &spec, base, dtype)?;
@@ -88,10 +100,6 @@ fn write_weights(
     files: &WeightFiles,
     new: &Range<usize>,
 ) -> Result<Dtype> {
-    if has_packed_weights(spec) {
-        let table = |name: &str| with_means(&files.read(name)?, new.clone());
-        return write_packed_copy(folder, spec, files, &table).map(|()| files.dtype(EMBEDDING));
-    }
     let mut file = create_model_file(folder, spec, files, |name| files.dtype(name))?;
     for (name, _) in expected_tensors(spec) {
         for rows in files.pieces(&name)? {

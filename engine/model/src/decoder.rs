@@ -348,7 +348,7 @@ impl Model {
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {
-        check_batch(batch, self.spec.vocab_size)
+        check_batch(batch, self.spec.head_rows())
     }
 
     /// Adds `grad_scale` · d(summed loss)/dθ to the gradients of all trainable parameters. Returns the

@@ -90,7 +90,8 @@ pub use weights::quantized_base::write_quantized_base;
 pub use weights::save::save_config_and_tokenizer;
 pub use weights::shards::{Shards, read_all};
 pub use weights::source::{
-    EMBEDDING, HEAD, SCORE, expected_tensors, head_warning, refuse_classifier, spec_of,
+    EMBEDDING, HEAD, SCORE, expected_tensors, head_warning, integer_settings, refuse_classifier,
+    spec_of,
 };
 pub use weights::stop_tokens::{
     missing_stop_tokens, stop_tokens_of, stop_tokens_warning, turn_end, write_stop_tokens,

@@ -20,6 +20,14 @@ use crate::weights::files::{CONFIG, invalid_file, read_json};
 use crate::weights::quantize;
 use crate::weights::source::{expected_tensors, spec_of};
 
+/// Initial numbers of xIELU in transformers. The factors of both curves are 0.8.
+const XIELU: [(&str, f32); 4] = [
+    ("act_fn.alpha_p", 0.203_382_32),
+    ("act_fn.alpha_n", -1.050_225_6),
+    ("act_fn.beta", 0.5),
+    ("act_fn.eps", -1e-6),
+];
+
 impl Model {
     /// Creates a model with the shape given by `config.json` in the folder `path`. Weights are
     /// drawn from `seed` with the distributions used by transformers: normal with standard
@@ -52,6 +60,8 @@ fn random(path: &Path, ops: Arc<dyn Backend>, seed: u64, how: Quantization) -> R
         let count = shape.iter().product();
         let elements = if name.ends_with("bias") {
             vec![0.0; count]
+        } else if let Some((_, value)) = XIELU.iter().find(|(leaf, _)| *leaf == module.leaf) {
+            vec![*value]
         } else if shape.len() == 1 {
             let is_offset = module.role == ModuleRole::Norm { unit_offset: true };
             vec![if is_offset { 0.0 } else { 1.0 }; count]

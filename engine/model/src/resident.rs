@@ -27,6 +27,7 @@ pub struct ResidentAdapter {
     /// Weight of a reward model's score, on the host.
     pub(crate) score: Option<Vec<f32>>,
     vocab_size: usize,
+    head_rows: Option<usize>,
 }
 
 impl ResidentAdapter {
@@ -75,6 +76,7 @@ impl ResidentAdapter {
                 .map(|it| on_host(&it.value))
                 .transpose()?,
             vocab_size: Weights { base, adapter: Some(set) }.vocab_size(),
+            head_rows: model.spec().features.head_rows,
         })
     }
 
@@ -129,6 +131,12 @@ impl ResidentAdapter {
     #[must_use]
     pub fn vocab_size(&self) -> usize {
         self.vocab_size
+    }
+
+    /// Returns [`ModelSpec::head_rows`] with this adapter.
+    #[must_use]
+    pub fn head_rows(&self) -> usize {
+        self.head_rows.unwrap_or(self.vocab_size)
     }
 }
 

@@ -30,7 +30,7 @@ impl Model {
             let rows = table.gather(&*self.ops, ids)?.to_dtype(DType::F32)?;
             Ok(slices::view(&rows)?.to_vec())
         };
-        is_untrained(token, reserved, self.spec.vocab_size, read)
+        is_untrained(token, reserved, self.spec.head_rows(), read)
     }
 }
 
@@ -45,7 +45,7 @@ impl WeightFiles {
             Ok(ids.iter().map(|id| row(*id as usize)).collect::<Result<Vec<_>>>()?.concat())
         };
         Ok(self.float_dtype(HEAD).is_some()
-            && is_untrained(token, reserved, self.spec().vocab_size, read)?)
+            && is_untrained(token, reserved, self.spec().head_rows(), read)?)
     }
 }
 

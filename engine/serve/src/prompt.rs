@@ -233,7 +233,7 @@ fn check_length(
 }
 
 fn check_biases(sampling: &Sampling, target: &Target<'_>) -> Result<(), ApiError> {
-    let tokens = target.adapter.map_or(target.model.spec().vocab_size, |it| it.vocab_size());
+    let tokens = target.adapter.map_or(target.model.spec().head_rows(), |it| it.head_rows());
     match sampling.logit_bias.iter().find(|(id, _)| *id as usize >= tokens) {
         Some((id, _)) => {
             let why = format!("`logit_bias` has the token {id}, expected one below {tokens}");

@@ -108,7 +108,7 @@ pub(crate) fn row(
         Some(tokenizer) => [tokenizer.prefix_ids(), &tokenizer.encode(TEXT)?].concat(),
         None => TEXT.bytes().map(u32::from).collect(),
     };
-    ids.retain(|id| (*id as usize) < model.vocab_size);
+    ids.retain(|id| (*id as usize) < model.head_rows());
     // In f32 it then needs no more memory than a row of the run.
     ids.truncate(TOKENS_MAX.min(recipe.data.max_length / 2));
     Ok(ids)

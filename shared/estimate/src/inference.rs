@@ -40,7 +40,7 @@ pub fn estimate_merge(model: &ModelSpec, device: Device) -> Estimate {
 fn whole_model(model: &ModelSpec) -> Estimate {
     Estimate {
         weights: ByteSize(model.parameters() * F32),
-        logits: ByteSize((2 * MERGE_PROMPT_TOKENS * model.vocab_size) as u64 * F32),
+        logits: ByteSize((2 * MERGE_PROMPT_TOKENS * model.head_rows()) as u64 * F32),
         workspace: ByteSize(Base::of(model).adapter_allowance()),
         runtime: runtime_bytes(Device::Cpu),
         ..Estimate::default()
@@ -173,7 +173,7 @@ pub(crate) fn evaluation(
         weights: ByteSize(base.weights(how, |_| false)),
         adapter: ByteSize(base.adapter_allowance()),
         activations: ByteSize(scoring.max(decoder.activations.0 + growth.unwrap_or(0))),
-        logits: ByteSize(rows * model.vocab_size as u64 * F32).max(decoder.logits),
+        logits: ByteSize(rows * model.head_rows() as u64 * F32).max(decoder.logits),
         workspace: ByteSize(weight),
         runtime: runtime_bytes(device),
         ..Estimate::default()

@@ -55,7 +55,7 @@ pub(crate) fn decoder(
     device: Device,
 ) -> Estimate {
     let pass = decoding(base, device, limits.batch_tokens as u64, limits.context_tokens as u64);
-    let logits = (limits.sequences * base.model.vocab_size) as u64 * F32;
+    let logits = (limits.sequences * base.model.head_rows()) as u64 * F32;
     let (logits, workspace) = match device {
         // The sampler works on a copy of the logits.
         Device::Cpu => (2 * logits, 0),

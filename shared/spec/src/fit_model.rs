@@ -115,6 +115,12 @@ impl Recipe {
                 "it to be left out for a model without a load-balancing loss",
             );
         }
+        if let Some(alpha) = self.neftune_noise_alpha.filter(|it| *it > 0.0)
+            && model.features.normed_embedding
+        {
+            let expected = "it to be left out for a model that normalises its embeddings";
+            return refuse("neftune_noise_alpha", alpha, expected);
+        }
         let limit = model.max_position_embeddings;
         if self.data.max_length > limit {
             if self.keys().max_length.is_some() {

@@ -101,7 +101,7 @@ impl Bench {
         } else if self.data.is_none() {
             // Every step trains on the same rows.
             let (rows, tokens) = synthetic_size(&recipe);
-            let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
+            let vocab_size = fleetune_model::spec_of(&self.model)?.head_rows();
             write_rows(&synthetic, &recipe.objective, rows, tokens, vocab_size)?;
         }
         let device = self.device.resolve(&context.output);

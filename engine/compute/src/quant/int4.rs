@@ -1,13 +1,13 @@
 //! Repacking of the 4-bit integers of AWQ, GPTQ and compressed-tensors into ggml's Q4_0 and Q4_1.
 //!
 //! In all three a weight is `scale · (code − zero)`, where a group of inputs shares the scale and the
-//! zero point. Eight codes or zero points fill a little-endian word, from its lowest bits.
+//! zero point. Eight codes fill a little-endian word, from its lowest bits.
 //!
 //! ```text
-//!                       codes          scales         zero points
-//!   AWQ                 [in, out / 8]  [groups, out]  [groups, out / 8]    in the order 0 2 4 6 1 3 5 7
-//!   GPTQ                [in / 8, out]  [groups, out]  [groups, out / 8]
-//!   compressed-tensors  [out, in / 8]  [out, groups]  [⌈out / 8⌉, groups]
+//!                       codes          scales, zero points
+//!   AWQ                 [in, out / 8]  [groups, out]        codes in the order 0 2 4 6 1 3 5 7
+//!   GPTQ                [in / 8, out]  [groups, out]
+//!   compressed-tensors  [out, in / 8]  [out, groups]
 //! ```
 //!
 //! The codes are kept. Only the scale, and Q4_1's `−zero · scale`, are rounded to f16.
@@ -27,32 +27,39 @@ const PER_WORD: usize = 8;
 /// Rows that one core repacks at a time. Their codes of one input fill a cache line in AWQ.
 const TASK_ROWS: usize = 128;
 /// Place in a word of AWQ of each of its eight outputs.
-const AWQ_PLACES: [usize; PER_WORD] = [0, 4, 1, 5, 2, 6, 3, 7];
+pub const AWQ_PLACES: [usize; PER_WORD] = [0, 4, 1, 5, 2, 6, 3, 7];
 /// Zero point of a symmetric weight.
-const MIDDLE: u32 = 8;
+const MIDDLE: u8 = 8;
 
 /// Arrangement of codes, scales and zero points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Int4Layout {
+pub enum CodeLayout {
     Awq,
     Gptq,
     CompressedTensors,
 }
 
+impl CodeLayout {
+    /// Returns the index of the scale of a row and a group, among those of all `rows` and `groups`.
+    #[inline]
+    #[must_use]
+    pub fn place_of_scale(self, [row, group]: [usize; 2], [rows, groups]: [usize; 2]) -> usize {
+        if self == Self::CompressedTensors { row * groups + group } else { group * rows + row }
+    }
+}
+
 /// The tensors of one weight, as its file has them.
 #[derive(Clone, Copy, Debug)]
 pub struct Int4Matrix<'a> {
-    pub layout: Int4Layout,
+    pub layout: CodeLayout,
     /// `[out, in]`.
     pub dims: [usize; 2],
     /// Inputs that share a scale; the last group may have fewer.
     pub group: usize,
     pub codes: &'a [[u8; 4]],
     pub scales: &'a [f32],
-    /// `None` if all are 8.
-    pub zeros: Option<&'a [[u8; 4]]>,
-    /// Number that is added to each word of `zeros`, with wrapping.
-    pub zeros_offset: u32,
+    /// One for each scale; `None` if all are 8.
+    pub zeros: Option<&'a [u8]>,
 }
 
 impl Int4Matrix<'_> {
@@ -87,10 +94,10 @@ impl Int4Matrix<'_> {
             && rows > 0
             && is_blocks(width)
             && is_blocks(self.group)
-            && (self.layout == Int4Layout::CompressedTensors || rows.is_multiple_of(PER_WORD))
+            && (self.layout == CodeLayout::CompressedTensors || rows.is_multiple_of(PER_WORD))
             && self.codes.len() == rows * width / PER_WORD
             && self.scales.len() == rows * self.groups()
-            && self.zeros.is_none_or(|it| it.len() == rows.div_ceil(PER_WORD) * self.groups())
+            && self.zeros.is_none_or(|it| it.len() == self.scales.len())
             && bytes == rows * width / BLOCK * kind.type_size()
     }
 
@@ -110,7 +117,7 @@ impl Int4Matrix<'_> {
                     let out = &mut out[block * size..][..size];
                     out[..2].copy_from_slice(&rounded.to_le_bytes());
                     if kind == GgmlDType::Q4_1 {
-                        let minimum = f16::from_f32(-(zero as f32) * rounded.to_f32());
+                        let minimum = f16::from_f32(-f32::from(zero) * rounded.to_f32());
                         out[2..4].copy_from_slice(&minimum.to_le_bytes());
                         errors += if minimum.is_finite() { 0.0 } else { f64::INFINITY };
                     }
@@ -125,19 +132,9 @@ impl Int4Matrix<'_> {
 
     /// Returns the scale and the zero point of one of the `groups` of a row.
     #[inline]
-    fn constants(&self, row: usize, group: usize, groups: usize) -> (f32, u32) {
-        let (rows, place) = (self.dims[0], row % PER_WORD);
-        let by_group = (group * rows + row, (group * rows + row) / PER_WORD);
-        let ((scale, word), place) = match self.layout {
-            Int4Layout::Awq => (by_group, AWQ_PLACES[place]),
-            Int4Layout::Gptq => (by_group, place),
-            Int4Layout::CompressedTensors => {
-                ((row * groups + group, row / PER_WORD * groups + group), place)
-            }
-        };
-        let word = self.zeros.map(|all| u32::from_le_bytes(all[word]));
-        let zero = word.map(|it| it.wrapping_add(self.zeros_offset) >> (4 * place) & 15);
-        (self.scales[scale], zero.unwrap_or(MIDDLE))
+    fn constants(&self, row: usize, group: usize, groups: usize) -> (f32, u8) {
+        let at = self.layout.place_of_scale([row, group], [self.dims[0], groups]);
+        (self.scales[at], self.zeros.map_or(MIDDLE, |zeros| zeros[at]))
     }
 
     /// Returns the codes of a block in the eight rows from `first` on, as ggml orders them: byte `i` has
@@ -147,9 +144,9 @@ impl Int4Matrix<'_> {
         let [rows, width] = self.dims;
         let word = |at: usize| u64::from(u32::from_le_bytes(self.codes[at]));
         let (row_step, word_step) = match self.layout {
-            Int4Layout::Gptq => (1, rows),
-            Int4Layout::CompressedTensors => (width / PER_WORD, 1),
-            Int4Layout::Awq => {
+            CodeLayout::Gptq => (1, rows),
+            CodeLayout::CompressedTensors => (width / PER_WORD, 1),
+            CodeLayout::Awq => {
                 let of_input = |input| word(((block * BLOCK + input) * rows + first) / PER_WORD);
                 let bytes: [_; BLOCK / 2] = from_fn(|i| paired(of_input(i), of_input(i + 16)));
                 return AWQ_PLACES.map(|place| from_fn(|i| bytes[i][place]));

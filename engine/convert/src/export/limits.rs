@@ -13,6 +13,8 @@ use crate::{EngineError, Result};
 
 /// Architectures that llama.cpp has only in later builds.
 const UNKNOWN: [&str; 2] = ["lfm3", "qwen4exp"];
+/// Architectures whose tensors and keys are not written here.
+const UNWRITTEN: [&str; 3] = ["apertus", "mellum", "muse-glimmer"];
 /// Architectures with a bias in the output of attention, and those with biases in the MLP.
 const ATTENTION_BIASES: [&str; 5] = ["llama", "gpt-oss", "granite", "granitemoe", "granitehybrid"];
 const MLP_BIASES: [&str; 3] = ["llama", "granite", "nemotron_h"];
@@ -30,13 +32,16 @@ pub(super) fn check(path: &Path, spec: &ModelSpec) -> Result<()> {
     refusal(spec).map_or(Ok(()), |why| Err(refused(path, &why, SERVE)))
 }
 
-/// Refuses the model at `path` if only later builds of llama.cpp know its architecture, and names
-/// their script `converter`.
+/// Refuses the model at `path` if its architecture is not written, and names llama.cpp's script
+/// `converter`.
 pub(super) fn check_architecture(path: &Path, spec: &ModelSpec, converter: &str) -> Result<()> {
-    if !is(spec, &UNKNOWN) {
+    let why = if is(spec, &UNKNOWN) {
+        format!("llama.cpp b9222 has no architecture for model type `{}`", spec.model_type)
+    } else if is(spec, &UNWRITTEN) {
+        format!("Fleetune writes no GGUF file for model type `{}`", spec.model_type)
+    } else {
         return Ok(());
-    }
-    let why = format!("llama.cpp b9222 has no architecture for model type `{}`", spec.model_type);
+    };
     Err(refused(path, &why, &format!("use `{converter}` of a current llama.cpp, or {SERVE}")))
 }
 
@@ -218,7 +223,7 @@ fn constants(spec: &ModelSpec) -> Vec<Rule> {
     let activation = if has_gelu { Activation::GeluTanh } else { Activation::Silu };
     let has_other_activation = match spec.features.mlp {
         MlpKind::Gated | MlpKind::FusedGated => spec.hidden_act != activation,
-        MlpKind::SquaredRelu | MlpKind::ClampedSwiglu { .. } => false,
+        MlpKind::SquaredRelu | MlpKind::Xielu | MlpKind::ClampedSwiglu { .. } => false,
     };
     let has_other_swiglu = matches!(spec.features.mlp,
         MlpKind::ClampedSwiglu { alpha, limit } if differs(alpha, 1.702) || differs(limit, 7.0));

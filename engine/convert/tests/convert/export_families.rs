@@ -76,6 +76,9 @@ fn experts_stay_in_mxfp4_only_if_that_loses_nothing() {
 fn models_that_llama_cpp_would_get_wrong_leave_no_file() {
     for (name, part) in [
         ("lfm3", "no architecture for model type `lfm3`; use `convert_hf_to_gguf.py` of a current"),
+        ("apertus", "writes no GGUF file for model type `apertus`"),
+        ("mellum", "writes no GGUF file"),
+        ("muse_glimmer", "writes no GGUF file"),
         ("qwen4_moe", "no architecture for model type `qwen4_moe_text`"),
         ("gpt_oss", "`swiglu_limit`"),
         ("qwen3_moe", "plain MLPs in some blocks"),

@@ -8,6 +8,7 @@ use fleetune_convert::merge::merge;
 use fleetune_convert::vocabulary::{SpareRows, add_tokens};
 use fleetune_model::adapter::{MERGE_RECORD, OtherBase};
 use fleetune_model::{EMBEDDING, Model, ModelFingerprint, WeightFiles, adapter, spec_of};
+use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::{MergeOnto, MergeOrder, ModelSpec};
 use tempfile::tempdir;
 
@@ -68,6 +69,7 @@ fn assert_keeps_logits(model: &str, format: &str) {
 #[test]
 fn a_merge_and_its_export_keep_the_logits() {
     assert_keeps_logits("dense", "gptq-asym");
+    assert_keeps_logits("dense", "gptq-permuted");
 }
 
 #[test]
@@ -85,12 +87,12 @@ fn merges_of_all_formats_keep_the_logits() {
 #[test]
 fn new_tokens_keep_the_integers_of_the_base() {
     let tokens = ["[unit]".to_owned()];
-    for name in ["dense-awq-asym", "hybrid-ct-sym", "experts-gptq-sym"] {
+    for name in ["dense-awq-asym", "hybrid-ct-sym", "experts-gptq-sym", "dense-ct-w8a8"] {
         let (base, folder) = (fixture(&format!("quantised/{name}/model")), tempdir().unwrap());
         let copy = folder.path();
         add_tokens(&base, (&tokens, &[]), SpareRows::Replaced, copy).unwrap();
         let [old, new] = [&*base, copy].map(|it| spec_of(it).unwrap());
-        assert!(new.stored.is_some() && new.vocab_size > old.vocab_size, "{name}");
+        assert!(is_packed_checkpoint(&new) && new.vocab_size > old.vocab_size, "{name}");
         assert_eq!(ModelSpec { vocab_size: old.vocab_size, ..new.clone() }, old, "{name}");
         let [of_base, of_copy] = [&*base, copy].map(|it| ModelFingerprint::of(it).unwrap());
         assert!(of_base.is_identical(&of_copy), "{name}");

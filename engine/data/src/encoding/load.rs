@@ -125,7 +125,7 @@ fn tokenise(
     let (mut read, mut empty, mut ended) = (0_u64, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
-    let mut parser = Parser::new(settings, has_template, spec.vocab_size, rules)?
+    let mut parser = Parser::new(settings, has_template, spec.head_rows(), rules)?
         .with_specials_of(tokenizer)
         .with_tools(source.tools)?;
     parser.call_text = source.call_text();

@@ -251,6 +251,9 @@ impl Adapter {
     /// of that size.
     pub fn resize(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
         self.resolve(base)?;
+        if base.features.head_rows.is_some() {
+            return self.keep_vocabulary(base);
+        }
         let vocab_size = self.vocabulary()?.unwrap_or(base.vocab_size);
         if vocab_size == base.vocab_size {
             self.tables.clear();
@@ -270,6 +273,19 @@ impl Adapter {
                 base.vocab_size
             ))),
         }
+    }
+
+    /// Runs [`Self::resize`] for a `base` whose head is shorter than its embedding, and which cannot grow.
+    fn keep_vocabulary(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
+        let rows = |name: &str| crate::weights::source::table_shape(base, name)[0];
+        if let Some((name, _)) = self.tables.iter().find(|(name, it)| it.dims()[0] != rows(name)) {
+            return Err(EngineError::input(format!(
+                "adapter: its `{name}` has not the {} rows of the model's; was it trained on another base?",
+                rows(name)
+            )));
+        }
+        self.tables.clear();
+        Ok(base.clone())
     }
 
     /// Resolves the configuration, and converts layers of modules that older versions of transformers had.

@@ -11,6 +11,7 @@ use super::{Adapter, Layer, LoraLayer};
 use crate::base::InitialLora;
 use crate::weights::quantize::loaded_storage;
 use crate::weights::slabs::Storage;
+use crate::weights::source::table_shape;
 use crate::{EngineError, Result, WeightFiles};
 
 impl Adapter {
@@ -19,7 +20,7 @@ impl Adapter {
     /// # Errors
     /// As that function.
     pub fn expand_token_shapes(&mut self, base: &ModelSpec) -> Result<()> {
-        self.expand_token_rows(base, |_| placeholder(&[base.vocab_size, base.hidden_size]))
+        self.expand_token_rows(base, |name| placeholder(&table_shape(base, name)))
     }
 
     /// Runs [`Self::resize`], and checks that all tensors have their place in the result.

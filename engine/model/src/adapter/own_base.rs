@@ -6,12 +6,12 @@ use std::path::Path;
 
 use fleetune_compute::tensor::slices;
 use fleetune_spec::model_spec::ModuleSpec;
-use fleetune_spec::model_spec::packed::PackedConfig;
-use fleetune_spec::model_spec::packed::blocks::has_packed_weights;
+use fleetune_spec::model_spec::packed::AFTER_SCALED_ACTIVATION;
 
 use super::disk::{TENSORS, load};
 use super::{Adapter, Layer, LoraLayer};
 use crate::weights::checkpoint::{Checkpoint, may_rescale};
+use crate::weights::source::integer_settings;
 use crate::{EngineError, ModelFingerprint, Result, WeightFiles, spec_of};
 
 /// File in which a merge records the hashes of its inputs.
@@ -21,9 +21,9 @@ pub const MERGE_RECORD: &str = "origin.json";
 /// registers it.
 const JOB_FOLDER: &str = "model";
 /// Words by which the name of a model announces AWQ or compressed-tensors.
-const RESCALED_WORDS: [&str; 3] = ["awq", "w4a", "compressed"];
-/// Words that announce 4-bit integers of any library.
-const PACKED_WORDS: [&str; 4] = ["int4", "4bit", "4-bit", "quant"];
+const RESCALED_WORDS: [&str; 4] = ["awq", "w4a", "w8a", "compressed"];
+/// Words that announce integers of any library.
+const PACKED_WORDS: [&str; 7] = ["int4", "4bit", "4-bit", "int8", "8bit", "8-bit", "quant"];
 /// Words that announce a library which rescales nothing.
 const UNSCALED_WORDS: [&str; 2] = ["gptq", "bnb"];
 
@@ -36,6 +36,8 @@ pub enum OtherBase {
     OwnMerge,
     /// The adapter has no fingerprint, and only one of the model and its named base is rescaled.
     Rescaled,
+    /// The adapter has no fingerprint, and LoRA behind an activation that AWQ divides.
+    ScaledActivation,
 }
 
 impl fmt::Display for OtherBase {
@@ -47,6 +49,10 @@ impl fmt::Display for OtherBase {
                 "of this model and the adapter's `base_model_name_or_path`, only one is in AWQ or \
                  compressed-tensors, which rescale channels (if this is its base, write the model's name \
                  there, in adapter_config.json)"
+            }
+            Self::ScaledActivation => {
+                "in PEFT its LoRA of `dense_4h_to_h` reads activations that AWQ has divided by \
+                 `act.scales`, and here those factors are a part of the weight"
             }
         })
     }
@@ -67,7 +73,7 @@ impl Adapter {
             return Ok(Some(OtherBase::OwnMerge));
         }
         let Some(own) = self.base() else {
-            return Ok(self.other_base_by_name(model, is_rescaled(&WeightFiles::open(model)?)));
+            return Ok(self.other_base_by_format(model, &WeightFiles::open(model)?));
         };
         let found = match identity {
             Some(known) => &*known,
@@ -104,7 +110,7 @@ impl Adapter {
         let found = match self.base() {
             _ if self.is_in_merge_record(model)? => Some(OtherBase::OwnMerge),
             Some(own) => (!own.may_match(files)?).then_some(OtherBase::Weights),
-            None => self.other_base_by_name(model, is_rescaled(files)),
+            None => self.other_base_by_format(model, files),
         };
         Ok(found.map(|why| self.describe(why, model)))
     }
@@ -121,7 +127,22 @@ impl Adapter {
         Ok(found.map(|why| self.describe(why, model)))
     }
 
-    /// Judges an adapter without a fingerprint, such as one of PEFT.
+    /// Judges an adapter without a fingerprint, such as one of PEFT, by the `files` of `model`.
+    fn other_base_by_format(&self, model: &Path, files: &WeightFiles) -> Option<OtherBase> {
+        let is_divided = |(module, layer): (&str, &Layer)| {
+            module.ends_with(AFTER_SCALED_ACTIVATION) && matches!(layer, Layer::Lora(_))
+        };
+        let has = |property: fn(&Checkpoint) -> bool| files.checkpoint().is_some_and(property);
+        if self.folder.is_some()
+            && has(Checkpoint::has_divided_weights)
+            && self.layers().any(is_divided)
+        {
+            return Some(OtherBase::ScaledActivation);
+        }
+        self.other_base_by_name(model, has(Checkpoint::may_be_rescaled))
+    }
+
+    /// Judges such an adapter by the name of its base.
     fn other_base_by_name(&self, model: &Path, is_rescaled: bool) -> Option<OtherBase> {
         // An adapter that was not read from a file is yet to be trained, and will have a fingerprint.
         let name = self.folder.as_ref().and(self.config().base_model_name_or_path.as_deref())?;
@@ -220,20 +241,9 @@ fn may_name_rescaled(title: &str) -> bool {
     has(&RESCALED_WORDS) || has(&PACKED_WORDS) && !has(&UNSCALED_WORDS)
 }
 
-fn is_rescaled(files: &WeightFiles) -> bool {
-    files.checkpoint().is_some_and(Checkpoint::may_be_rescaled)
-}
-
-/// Returns whether the configuration of `model` has 4-bit integers that may be rescaled.
+/// Returns whether the configuration of `model` has integers that may be rescaled.
 fn is_configured_rescaled(model: &Path) -> Result<bool> {
-    if !has_packed_weights(&spec_of(model)?) {
-        return Ok(false);
-    }
-    let path = model.join("config.json");
-    let text = std::fs::read_to_string(&path).map_err(|e| EngineError::io(&path, e))?;
-    let packed = PackedConfig::from_hf_config(&text)
-        .map_err(|why| EngineError::input(format!("{}: {why}", path.display())))?;
-    Ok(packed.as_ref().is_some_and(may_rescale))
+    Ok(integer_settings(model)?.as_ref().is_some_and(may_rescale))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Request {
     pub fn check(&self, model: &Model, limits: &DecodeLimits) -> Result<()> {
         self.sampling.check()?;
         let refuse = |why: String| Err(EngineError::input(why));
-        let vocab = self.adapter.as_ref().map_or(model.spec().vocab_size, |it| it.vocab_size());
+        let vocab = self.adapter.as_ref().map_or(model.spec().head_rows(), |it| it.head_rows());
         self.check_prompt(limits.context_tokens, vocab)?;
         let mut biased = self.sampling.logit_bias.iter().map(|(id, _)| *id);
         if let Some(id) = biased.find(|id| *id as usize >= vocab) {

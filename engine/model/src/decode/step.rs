@@ -47,7 +47,7 @@ impl Model {
     /// # Errors
     /// As [`Self::logits`].
     pub fn step(&self, tokens: &[u32], cache: &mut KvCache) -> Result<Tensor> {
-        check_ids(tokens, self.spec.vocab_size)?;
+        check_ids(tokens, self.spec.head_rows())?;
         let position = if cache.adapter.is_some() { cache.len() } else { 0 };
         let length = cache.len() + tokens.len();
         let text = [&cache.tokens, tokens].concat();

@@ -95,7 +95,7 @@ impl AdaptedModel<'_> {
         let (mut latest, mut all) = (LatestRows::default(), Vec::with_capacity(rows.len()));
         while !rows.is_empty() {
             let batch = TokenBatch::of_first(rows, spec.shares_prefixes(), pass_tokens);
-            check_batch(&batch, self.vocab_size())?;
+            check_batch(&batch, self.spec().head_rows())?;
             let logps = self.model.logps(
                 &mut latest,
                 Weights { adapter, ..active },

@@ -17,7 +17,7 @@ use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
 use crate::layers::{
-    attention, experts, function, lookup, positions, projections, recurrent, scale, tower,
+    attention, experts, function, lookup, positions, projections, recurrent, scale, tower, xielu,
 };
 use crate::parameters::Parameters;
 
@@ -134,6 +134,7 @@ impl Backward<'_> {
             (Op::Apply(f), [x], _) => {
                 vec![pointwise_backward(ops, function::resolve(&parameters.base, *f)?, x, &dy)?]
             }
+            (Op::Xielu(op), [x], _) => vec![xielu::backward(ops, parameters, *op, x, &dy)?],
             (Op::Positions(module), ..) => {
                 positions::backward(pass, parameters, *module, &dy)?;
                 Vec::new()

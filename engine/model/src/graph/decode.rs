@@ -18,7 +18,7 @@ use crate::images::PlacedRows;
 use crate::layers::layer_norm::LayerNorm;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
-use crate::layers::{attention, experts, function, lookup, positions, recurrent, scale};
+use crate::layers::{attention, experts, function, lookup, positions, recurrent, scale, xielu};
 
 /// Computes the input of the final norm from the scaled embeddings `x`, and updates the caches of `pass`.
 pub(crate) fn hidden(
@@ -125,6 +125,7 @@ fn node(
     Ok(vec![match (&node.op, inputs, &*routing) {
         (&Op::LayerNorm { module, eps }, [x], _) => LayerNorm { module, eps }.decode(batch, x)?,
         (Op::Apply(f), [x], _) => decode_pointwise(ops, function::resolve(batch.base, *f)?, x)?,
+        (Op::Xielu(op), [x], _) => xielu::forward(ops, batch.frozen(), *op, x)?,
         (Op::Positions(module), ..) => positions::decode(pass, *module)?,
         (Op::ScaleBy(module), [x], _) => {
             plain::scaled(x, scale::stored_number(batch.base, *module)?)?

@@ -14,6 +14,7 @@ use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::layers::{
     attention, experts, function, lookup, positions, projections, recurrent, router, scale, tower,
+    xielu,
 };
 use crate::parameters::Weights;
 use crate::{EngineError, Result};
@@ -67,6 +68,7 @@ pub(super) fn node(
             (y, Saved::Statistics(statistics))
         }
         (Op::Apply(f), [x]) => only(pointwise(ops, function::resolve(weights.base, *f)?, x)?),
+        (Op::Xielu(op), [x]) => only(xielu::forward(ops, weights, *op, x)?),
         (Op::Positions(module), []) => only(positions::forward(pass, weights, *module)?),
         (Op::Projections(modules), [x]) => {
             let (ys, saved) = projections::forward(pass, weights, modules, &ops.as_activation(x)?)?;

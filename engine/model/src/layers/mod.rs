@@ -16,3 +16,4 @@ pub(crate) mod recurrent;
 pub(crate) mod router;
 pub(crate) mod scale;
 pub(crate) mod tower;
+pub(crate) mod xielu;

@@ -20,7 +20,7 @@ use crate::Result;
 use crate::weights::bitsandbytes::{self, Bitsandbytes};
 use crate::weights::files::Shard;
 use crate::weights::fp8::{self, Factors, Fp8};
-use crate::weights::int4::{self, Int4};
+use crate::weights::integers::{self, Integers};
 use crate::weights::mxfp4::{BLOCKS, SCALES, UnreadMxfp4};
 use crate::weights::part::{Part, one_by_one};
 use crate::weights::shards::{PART, Shards};
@@ -42,6 +42,11 @@ pub(crate) struct FormatSettings {
 impl FormatSettings {
     fn compressed_tensors(&self) -> Option<&PackedConfig> {
         self.packed.as_ref().filter(|it| it.layout == PackedLayout::CompressedTensors)
+    }
+
+    /// Returns whether the tensor `name` is a weight of compressed-tensors with a code in each byte.
+    fn has_codes_in(&self, name: &str, dtype: Option<Dtype>) -> bool {
+        self.compressed_tensors().is_some() && dtype == Some(Dtype::I8) && name.ends_with(".weight")
     }
 
     /// Returns the factors of the FP8 weight `name`.
@@ -69,8 +74,19 @@ pub(crate) struct Checkpoint {
 enum Format {
     Bitsandbytes(Bitsandbytes),
     Fp8,
-    Int4(Int4),
+    Integers(Integers),
     Mxfp4(Arc<UnreadMxfp4>),
+}
+
+impl Format {
+    /// Returns whether operations can use it without a conversion to floats.
+    fn is_usable(&self) -> bool {
+        match self {
+            Self::Bitsandbytes(_) | Self::Mxfp4(_) => true,
+            Self::Integers(weight) => weight.format().is_some(),
+            Self::Fp8 => false,
+        }
+    }
 }
 
 /// Returns whether the library of a configuration may rescale channels. GPTQ never does, and the configuration of
@@ -87,10 +103,12 @@ impl Checkpoint {
             let dtype = shards.dtype(name);
             if let Some((weight, format)) = Bitsandbytes::described_by(&shards, name)? {
                 formats.insert(weight, Format::Bitsandbytes(format));
-            } else if let Some(weight) = int4::weight_of_codes(name) {
+            } else if let Some(weight) = integers::weight_of_codes(name)
+                .or_else(|| settings.has_codes_in(name, dtype).then(|| name.to_owned()))
+            {
                 formats.insert(
                     weight,
-                    Format::Int4(Int4::open(&shards, name, settings.packed.as_ref())?),
+                    Format::Integers(Integers::open(&shards, name, settings.packed.as_ref())?),
                 );
             } else if dtype == Some(Dtype::F8_E4M3) {
                 formats.insert(name.to_owned(), Format::Fp8);
@@ -107,13 +125,15 @@ impl Checkpoint {
     pub(crate) fn tensors(&self) -> impl Iterator<Item = (Part, &Path)> {
         let own = self.shards.shapes().filter(|(name, ..)| !self.is_companion(name));
         own.map(|(name, shape, file)| {
-            let of_codes = int4::weight_of_codes(name);
+            let of_codes = integers::weight_of_codes(name);
             let weight = of_codes.as_deref().or(name.strip_suffix(BLOCKS)).unwrap_or(name);
             let part = match self.formats.get(weight) {
                 Some(Format::Bitsandbytes(it)) => {
                     Part { quantized: true, ..Part::whole(name, it.shape().unwrap_or(shape)) }
                 }
-                Some(Format::Int4(it)) => Part { quantized: true, ..Part::whole(weight, &it.dims) },
+                Some(Format::Integers(it)) => {
+                    Part { quantized: true, ..Part::whole(weight, &it.dims) }
+                }
                 Some(Format::Mxfp4(it)) => Part::whole(weight, &it.shape),
                 _ => Part::whole(name, shape),
             };
@@ -125,7 +145,7 @@ impl Checkpoint {
     fn is_companion(&self, name: &str) -> bool {
         let format = |weight: Option<&str>| self.formats.get(weight?);
         matches!(format(fp8::owner(name).as_deref()), Some(Format::Fp8))
-            || matches!(format(int4::owner(name).as_deref()), Some(Format::Int4(_)))
+            || matches!(format(integers::owner(name).as_deref()), Some(Format::Integers(_)))
             || self.settings.compressed_tensors().is_some() && is_of_activations(name)
             || matches!(format(name.strip_suffix(SCALES)), Some(Format::Mxfp4(_)))
             || matches!(
@@ -138,7 +158,10 @@ impl Checkpoint {
     /// only predicts. It stays as it is if a weight is missing.
     pub(crate) fn with_own_blocks(&self, spec: ModelSpec) -> ModelSpec {
         let canonical = |(part, _): (Part, &Path)| {
-            Some((spec.canonical_name(&part.name)?, self.int4(&part.name).map(Int4::format)))
+            Some((
+                spec.canonical_name(&part.name)?,
+                self.integers(&part.name).and_then(Integers::format),
+            ))
         };
         let found = BTreeMap::from_iter(self.tensors().filter_map(canonical));
         let modules = spec.modules().into_iter().filter(ModuleSpec::quantizes);
@@ -148,8 +171,8 @@ impl Checkpoint {
         }
     }
 
-    fn int4(&self, name: &str) -> Option<&Int4> {
-        if let Format::Int4(weight) = self.formats.get(name)? { Some(weight) } else { None }
+    fn integers(&self, name: &str) -> Option<&Integers> {
+        if let Format::Integers(weight) = self.formats.get(name)? { Some(weight) } else { None }
     }
 
     /// Returns the dtype of `name`; for a quantised weight, its dtype before quantization.
@@ -157,7 +180,7 @@ impl Checkpoint {
         match self.formats.get(name) {
             None => self.shards.dtype(name),
             Some(Format::Bitsandbytes(format)) => Some(format.dtype()),
-            Some(Format::Int4(weight)) => weight.dtype(&self.shards),
+            Some(Format::Integers(weight)) => weight.dtype(&self.shards),
             Some(Format::Fp8 | Format::Mxfp4(_)) => Some(Dtype::BF16),
         }
     }
@@ -172,27 +195,34 @@ impl Checkpoint {
         self.formats.values().any(|format| matches!(format, Format::Bitsandbytes(_)))
     }
 
-    /// Returns whether the weights are 4-bit integers of a library that may rescale their channels.
+    /// Returns whether the weights are integers of a library that may rescale their channels.
     pub(crate) fn may_be_rescaled(&self) -> bool {
         self.settings.packed.as_ref().is_some_and(may_rescale)
-            && self.formats.values().any(|format| matches!(format, Format::Int4(_)))
+            && self.formats.values().any(|format| matches!(format, Format::Integers(_)))
+    }
+
+    /// Returns whether a weight has the factors by which AWQ divides the activation before it.
+    pub(crate) fn has_divided_weights(&self) -> bool {
+        self.formats
+            .values()
+            .any(|format| matches!(format, Format::Integers(it) if it.is_divided()))
     }
 
     /// Returns whether any weight has a format that operations can use without converting it.
     pub(crate) fn has_usable_format(&self) -> bool {
-        self.formats.values().any(|format| !matches!(format, Format::Fp8))
+        self.formats.values().any(Format::is_usable)
     }
 
     /// Returns whether operations can use the tensor `name` in its quantised format.
     pub(crate) fn is_usably_quantized(&self, name: &str) -> bool {
-        !matches!(self.formats.get(name), None | Some(Format::Fp8))
+        self.formats.get(name).is_some_and(Format::is_usable)
     }
 
     /// Checks the number format of `part`, and reads none of its elements.
     pub(crate) fn check(&self, part: &Part) -> Result<()> {
         match self.formats.get(&part.name) {
             Some(Format::Bitsandbytes(format)) => format.check(&self.shards, &part.name),
-            Some(Format::Int4(weight)) => weight.check(&self.shards),
+            Some(Format::Integers(weight)) => weight.check(&self.shards),
             Some(_) => self.unread(part).map(drop),
             None => self.shards.unread(&part.name).map(drop),
         }
@@ -201,14 +231,15 @@ impl Checkpoint {
     /// Reads the matrix that consists of `parts` without dequantising it; `None` unless all have
     /// one format that operations can use.
     pub(crate) fn read_quantized(&self, parts: &[Part]) -> Result<Option<QuantizedMatrix>> {
-        let packed = parts.iter().map(|part| self.int4(&part.name)).collect::<Option<Vec<_>>>();
+        let packed = parts.iter().map(|part| self.integers(&part.name)).collect::<Option<Vec<_>>>();
         if let Some(all @ [first, ..]) = packed.as_deref() {
-            return Ok(Some(QuantizedMatrix::new(Int4::read(&self.shards, all)?, first.dims[1])));
+            let blocks = Integers::read_blocks(&self.shards, all)?;
+            return Ok(blocks.map(|blocks| QuantizedMatrix::new(blocks, first.dims[1])));
         }
         let mut matrices = Vec::new();
         for Part { name, .. } in parts {
             matrices.push(match self.formats.get(name) {
-                None | Some(Format::Fp8 | Format::Int4(_)) => return Ok(None),
+                None | Some(Format::Fp8 | Format::Integers(_)) => return Ok(None),
                 Some(Format::Bitsandbytes(format)) => format.read(&self.shards, name)?,
                 Some(Format::Mxfp4(it)) => {
                     QuantizedMatrix::new(Arc::new(it.read(0, it.count())?), it.shape[1])
@@ -219,13 +250,13 @@ impl Checkpoint {
     }
 
     /// Returns the elements of `part` in canonical order. They stay in the file, except for the
-    /// formats of bitsandbytes and 4-bit integers.
+    /// formats of bitsandbytes and packed integers.
     pub(crate) fn unread(&self, part: &Part) -> Result<Arc<dyn QuantizedStorage>> {
         let (shards, name) = (&self.shards, part.name.as_str());
         let source: Arc<dyn QuantizedStorage> = match self.formats.get(name) {
             Some(Format::Mxfp4(weight)) => return Ok(weight.clone()),
             Some(Format::Bitsandbytes(format)) => format.read_storage(shards, name)?,
-            Some(Format::Int4(weight)) => Int4::read(shards, &[weight])?,
+            Some(Format::Integers(weight)) => weight.read(shards)?,
             Some(Format::Fp8) => {
                 Arc::new(Fp8::open(shards, name, self.settings.factors(shards, name)?)?)
             }

@@ -108,7 +108,7 @@ impl ModelFingerprint {
 
     /// Returns whether both are the same model. In one float type their values must be equal, and in two
     /// equal up to rounding. If one is quantised, their samples must correlate, so a quantised
-    /// fine-tuned model cannot be distinguished from its base. A model in AWQ, or in 4-bit integers
+    /// fine-tuned model cannot be distinguished from its base. A model in AWQ, or in integers
     /// of compressed-tensors, matches only its own values.
     #[must_use]
     pub fn matches(&self, other: &Self) -> bool {

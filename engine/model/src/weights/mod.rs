@@ -12,7 +12,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod fp8;
 pub(crate) mod gguf;
 pub(crate) mod gguf_names;
-pub(crate) mod int4;
+pub(crate) mod integers;
 pub(crate) mod mapped;
 pub(crate) mod model_file;
 pub(crate) mod modelopt;

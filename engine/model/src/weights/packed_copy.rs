@@ -1,4 +1,4 @@
-//! Copies of a checkpoint of 4-bit integers with another embedding and head. All other tensors keep
+//! Copies of a checkpoint of integers with another embedding and head. All other tensors keep
 //! their bytes, so the copy is the same base and is never quantised a second time.
 
 use std::cmp::Reverse;
@@ -9,8 +9,8 @@ use fleetune_compute::tensor::slices::view;
 use fleetune_spec::ModelSpec;
 
 use crate::weights::files::SINGLE;
-use crate::weights::int4;
-use crate::weights::source::{EMBEDDING, HEAD};
+use crate::weights::integers;
+use crate::weights::source::{EMBEDDING, HEAD, table_shape};
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};
@@ -33,7 +33,7 @@ pub fn write_packed_copy(
     for canonical in [EMBEDDING, HEAD] {
         // A tied head has no tensor.
         let Some(part) = placement.parts.get(canonical).and_then(|it| it.first()) else { continue };
-        let (name, shape) = (part.name.clone(), vec![spec.vocab_size, spec.hidden_size]);
+        let (name, shape) = (part.name.clone(), table_shape(spec, canonical).to_vec());
         let entry = TensorEntry { name, dtype: source.dtype(canonical), shape };
         tensors.push((entry, Some(canonical)));
     }
@@ -59,7 +59,7 @@ pub fn write_packed_copy(
 
 /// Returns whether the tensor `name` of a file has the values, codes or constants of the embedding or head.
 fn is_of_table(spec: &ModelSpec, name: &str) -> bool {
-    let weight = int4::weight_of_codes(name).or_else(|| int4::owner(name));
+    let weight = integers::weight_of_codes(name).or_else(|| integers::owner(name));
     let canonical = spec.canonical_name(weight.as_deref().unwrap_or(name));
     canonical.is_some_and(|it| it == EMBEDDING || it == HEAD)
 }

@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use fleetune_spec::ModelSpec;
-use fleetune_spec::model_spec::file_names::transposes_linears;
+use fleetune_spec::model_spec::file_names::{is_stored_as_scalar, transposes_linears};
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 
 use crate::Result;
 use crate::weights::files::invalid_file;
 use crate::weights::part::{Part, one_by_one};
 use crate::weights::source::whole_reward_model;
-use crate::weights::source::{EMBEDDING, HEAD, SCORE};
+use crate::weights::source::{EMBEDDING, HEAD, SCORE, table_shape};
 
 /// Ends of the names of buffers that old versions of transformers saved: RoPE frequencies and causal masks.
 const STALE_BUFFERS: [&str; 4] =
@@ -31,6 +31,9 @@ impl Part {
     /// Returns the part in which publishers store the whole tensor `name` of `module`.
     fn published(spec: &ModelSpec, module: &ModuleSpec, name: &str, shape: &[usize]) -> Self {
         let whole = Self::whole(&spec.published_name(name), shape);
+        if is_stored_as_scalar(module) {
+            return Self { shape: Vec::new(), ..whole };
+        }
         if module.role == ModuleRole::Linear && module.is_matrix(name) && transposes_linears(spec) {
             return Self { shape: vec![shape[1], shape[0]], transposed: true, ..whole };
         }
@@ -147,7 +150,7 @@ impl Placement {
         let head = self.parts.get(HEAD).map(|parts| parts[0].name.clone());
         let head = head.unwrap_or_else(|| ModelSpec::head_beside(embedding));
         for (name, in_file) in [(EMBEDDING, embedding), (HEAD, &head)] {
-            let part = Part::whole(in_file, &[spec.vocab_size, spec.hidden_size]);
+            let part = Part::whole(in_file, &table_shape(spec, name));
             copy.parts.insert(name.to_owned(), vec![part]);
         }
         copy

@@ -8,7 +8,7 @@
 use fleetune_compute::ops::cpu_f32::upcast::Upcast;
 use fleetune_compute::quant::{FourBitKind, Weight};
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::packed::blocks::has_packed_weights;
+use fleetune_spec::model_spec::packed::blocks::{has_packed_weights, is_packed_checkpoint};
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::recipe::{FourBitType, Quantization};
 
@@ -19,7 +19,7 @@ use crate::weights::weight_files::WeightFiles;
 
 /// Reads `name` and converts it to the format `how`. A weight that is stored in MXFP4, in
 /// 4-bit integers or by bitsandbytes keeps its format unless f32 or bf16 is requested, and the linear
-/// layers that the last two left out are not quantised. FP8 is always converted. The blocks of a GGUF file are
+/// layers that the last two left out are not quantised. FP8 and other integers are always converted. The blocks of a GGUF file are
 /// kept only with [`Quantization::AsStored`]. A table stays in its files.
 ///
 /// # Errors
@@ -86,7 +86,7 @@ fn plan(files: &WeightFiles, module: &ModuleSpec, how: Quantization) -> (bool, S
     let keeps =
         matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
     // A packed head or embedding becomes floats, as estimates and offloading expect.
-    (keeps && (module.quantizes() || !is_packed), storage_of(module, how))
+    (keeps && (module.quantizes() || !is_packed_checkpoint(files.spec())), storage_of(module, how))
 }
 
 /// Returns the storage of a linear layer's weight once it is loaded; `None` for the quantised format

@@ -63,6 +63,15 @@ pub(super) fn open_tensors(config: &Path, shards: &[Shard]) -> Result<Checkpoint
     Checkpoint::open(shards, FormatSettings { fp8_block, packed })
 }
 
+/// Returns the settings of the model at `path`, if it has integers of AWQ, GPTQ or compressed-tensors.
+///
+/// # Errors
+/// As [`spec_of`].
+pub fn integer_settings(path: &Path) -> Result<Option<PackedConfig>> {
+    let Layout::Folder { config, .. } = Layout::of(path)? else { return Ok(None) };
+    Ok(read_config(&config, PackedConfig::from_hf_config)?.filter(PackedConfig::has_integers))
+}
+
 /// Returns `spec` with what only the files can tell.
 fn corrected(spec: ModelSpec, checkpoint: &Checkpoint) -> Result<ModelSpec> {
     let spec = with_own_head(spec, checkpoint)?;
@@ -163,6 +172,11 @@ pub fn advice_of_card(folder: &Path, config: &str) -> Option<String> {
         card.metadata().is_ok_and(|it| it.is_file() && it.len() <= MODEL_CONFIG_BYTES_MAX);
     let is_wanted = is_small && has_unreadable_quantization(config);
     original_model_advice(&is_wanted.then(|| std::fs::read_to_string(card))?.ok()?)
+}
+
+/// Returns the shape of the table `name`, which is [`EMBEDDING`] or [`HEAD`].
+pub(crate) fn table_shape(spec: &ModelSpec, name: &str) -> [usize; 2] {
+    [if name == HEAD { spec.head_rows() } else { spec.vocab_size }, spec.hidden_size]
 }
 
 /// Returns names and shapes of all tensors of a model with this configuration.

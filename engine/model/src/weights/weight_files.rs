@@ -244,7 +244,7 @@ impl WeightFiles {
         self.checkpoint().is_some_and(Checkpoint::has_bitsandbytes)
     }
 
-    /// Returns whether this is a folder whose weights are all floats or FP8.
+    /// Returns whether this is a folder whose weights are all floats, or become floats while they are read.
     pub(crate) fn can_be_quantized(&self) -> bool {
         self.checkpoint().is_some_and(|checkpoint| !checkpoint.has_usable_format())
     }

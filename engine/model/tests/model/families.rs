@@ -242,6 +242,7 @@ macro_rules! families {
 }
 
 families! {
+    apertus: "apertus", "apertus1p5";
     gemma3: "gemma3";
     gemma4: "gemma4", "gemma4_moe", "gemma4_unified", "gemma4-text";
     gpt2: "gpt2", "gpt2-untied";
@@ -249,9 +250,11 @@ families! {
     gpt_oss: "gpt_oss", "gpt_oss-tied";
     granite: "granite", "granite-untied";
     granite_hybrid: "granite_hybrid-dense", "granite_hybrid";
-    lfm2: "lfm2", "lfm2-untied", "lfm2_moe";
-    lfm3: "lfm3-plain", "lfm3";
+    lfm2: "lfm2", "lfm2-untied", "lfm2_moe", "lfm2_vl";
+    lfm3: "lfm3-plain", "lfm3", "lfm3_vl";
+    mellum: "mellum";
     ministral3: "ministral3-text", "ministral3";
+    muse_glimmer: "muse_glimmer";
     nemotron_h: "nemotron_h", "nemotron_h-dense";
     olmo2: "olmo2";
     olmo3: "olmo3", "olmo3-tied";

@@ -142,7 +142,9 @@ fn round_trip(family: &str, keys: &str) {
     assert_eq!(unmatched.unwrap(), []);
 }
 
-const FAMILIES: [&str; 22] = [
+const FAMILIES: [&str; 28] = [
+    "apertus",
+    "apertus1p5",
     "gemma3",
     "gemma4",
     "gemma4_moe",
@@ -154,8 +156,12 @@ const FAMILIES: [&str; 22] = [
     "granite_hybrid",
     "lfm2",
     "lfm2_moe",
+    "lfm2_vl",
     "lfm3",
+    "lfm3_vl",
+    "mellum",
     "ministral3",
+    "muse_glimmer",
     "nemotron_h",
     "olmo2",
     "olmo3",
@@ -182,6 +188,9 @@ fn the_default_ia3_of_every_family_survives_saving() {
 #[ignore = "slow"]
 fn other_kinds_of_adapters_survive_saving() {
     for (family, keys) in [
+        ("apertus1p5", "target_modules: [embed_tokens, lm_head]"),
+        ("apertus1p5", "modules_to_save: [embed_tokens, lm_head]"),
+        ("muse_glimmer", "modules_to_save: [embed_tokens, norm]"),
         ("gemma4_moe", "use_dora: true"),
         ("gemma4_moe", "init_lora_weights: pissa"),
         ("qwen3_5_moe", "init_lora_weights: pissa"),
@@ -200,6 +209,23 @@ fn other_kinds_of_adapters_survive_saving() {
     ] {
         round_trip(family, keys);
     }
+}
+
+#[test]
+fn a_normalised_embedding_takes_neither_lora_nor_noise() {
+    let model = base("muse_glimmer");
+    for (keys, why) in [
+        ("target_modules: [embed_tokens]", "name it in `modules_to_save`"),
+        ("neftune_noise_alpha: 5", "normalises its embeddings"),
+    ] {
+        let recipe = format!("model_name_or_path: m\ndataset_name: d\n{keys}");
+        let error =
+            fleetune_spec::Recipe::read(&recipe).unwrap().fit_model(model.spec()).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+    let (feed_forward, mixer) = model.spec().feed_forward_and_mixer_targets();
+    assert!(feed_forward.contains(&"mlp.gate_proj".into()), "{feed_forward:?}");
+    assert!(mixer.contains(&"self_attn.gate_proj".into()), "{mixer:?}");
 }
 
 fn row(ids: Vec<u32>) -> Row {

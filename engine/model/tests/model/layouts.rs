@@ -19,7 +19,11 @@ use crate::passes::Passes;
 use crate::{fixture, max_abs, rows, tensors};
 
 /// One family for each way to name and to split tensors.
-const LAYOUTS: [&str; 12] = [
+const LAYOUTS: [&str; 16] = [
+    "apertus",
+    "apertus1p5",
+    "lfm3_vl",
+    "muse_glimmer",
     "gemma3",
     "gemma4",
     "gpt2-untied",

@@ -208,7 +208,7 @@ impl<'a> Session<'a> {
         }
         match command.text {
             Command::Forward { rows, loss, backward } => {
-                let vocab_size = self.learner.model.spec().vocab_size;
+                let vocab_size = self.learner.model.spec().head_rows();
                 let mut rows =
                     match batches::prepare(rows, &command.images, self.images, vocab_size) {
                         Ok(rows) => rows,

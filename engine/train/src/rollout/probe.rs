@@ -28,7 +28,7 @@ pub(super) fn probe_memory(
 ) -> Result<usize> {
     let _phase = Phase::begin("trying the longest answers", 0);
     let (settings, longest) = (&context.online.generation, context.longest_prompt);
-    let vocab = model.spec().vocab_size;
+    let vocab = model.spec().head_rows();
     // Equal tokens would have equal rows, which hide a kernel that reads the wrong one.
     let tokens = |number: usize, count: usize| {
         Vec::from_iter((0..count).map(|at| ((number + 31 * at) % vocab) as u32))

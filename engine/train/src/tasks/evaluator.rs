@@ -252,7 +252,7 @@ fn check_lengths(
         if let Some(prompt) = &task.prompt {
             let request = Request { prompt: prompt.to_vec(), max_new_tokens, ..Request::default() };
             request
-                .check_prompt(spec.max_position_embeddings, spec.vocab_size)
+                .check_prompt(spec.max_position_embeddings, spec.head_rows())
                 .map_err(at(&task.item))?;
         }
         if refusal.is_none() && tasks.defaults.refuses_stopped_answers {

@@ -163,6 +163,8 @@ pub(crate) const FAMILIES: &[(&str, &str)] = &[
     ),
     ("learned positions", r#"{"model_type": "gpt2"}"#),
     ("parallel layers", r#"{"model_type": "phi"}"#),
+    ("xielu", r#"{"model_type": "apertus", "hidden_act": "xielu"}"#),
+    ("gated attention", r#"{"model_type": "muse_glimmer_text"}"#),
 ];
 
 /// Cases for each of [`FAMILIES`].

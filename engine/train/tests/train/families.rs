@@ -4,12 +4,15 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use crate::curves::{self, Point, Reference};
 use crate::interruption::resumes;
 use crate::preference::{assert_follows, reference};
 use crate::{Scenario, fixture};
 
 /// One model for each kind of layer.
-pub(crate) const MODELS: [&str; 7] = [
+pub(crate) const MODELS: [&str; 9] = [
+    "apertus1p5",
+    "muse_glimmer",
     "qwen3_5_moe-text",
     "qwen4_moe-text",
     "gemma4-text",
@@ -53,6 +56,30 @@ fn dpo_on_recurrent_layers_follows_trl() {
 }
 
 #[test]
+fn ten_steps_of_lora_follow_peft() {
+    for name in ["apertus", "apertus1p5", "lfm2_vl", "lfm3_vl", "mellum", "muse_glimmer"] {
+        let folder = fixture(&format!("families/{name}"));
+        let Reference::<Point> { rows, recipe, steps } = Reference::read(&folder, "lora");
+        let mut scenario = Scenario::new(&model(name), &folder.join(rows), recipe);
+        scenario.order.init_adapter = Some(folder.join("lora.init"));
+        curves::assert_follows(name, &scenario, &steps);
+    }
+}
+
+#[test]
+fn a_head_that_is_shorter_than_the_embedding_limits_the_tokens_of_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    let keys =
+        json!({"max_steps": 1, "max_length": 32, "modules_to_save": ["embed_tokens", "lm_head"]});
+    let scenario = scenario("apertus1p5", &folder, &keys);
+    assert_eq!(scenario.steps().len(), 1);
+    let rows = folder.path().join("rows.jsonl");
+    std::fs::write(&rows, json!({"input_ids": [3, 512, 4]}).to_string()).unwrap();
+    let error = Scenario::new(&model("apertus1p5"), &rows, keys).run().0.unwrap_err().to_string();
+    assert!(error.contains("is 512, expected 0 to 511"), "{error}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn resumed_runs_equal_uninterrupted_ones() {
     let folder = tempfile::tempdir().unwrap();
@@ -60,6 +87,7 @@ fn resumed_runs_equal_uninterrupted_ones() {
         ("qwen3_5_moe-text", json!({"packing": true}), "adapter_model.safetensors"),
         ("qwen4_moe-text", json!({"use_peft": false}), "model.safetensors"),
         ("gemma4-text", json!({"use_peft": false, "dtype": "bfloat16"}), "model.safetensors"),
+        ("apertus1p5", json!({"use_peft": false}), "model.safetensors"),
         ("gpt2-untied", json!({"use_peft": false}), "model.safetensors"),
         ("gpt_neox-tied", json!({}), "adapter_model.safetensors"),
         ("gpt_oss-tied", json!({"use_peft": false}), "model.safetensors"),

@@ -85,6 +85,12 @@ fn each_library_has_a_checkpoint_that_follows_peft() {
 }
 
 #[test]
+fn integers_that_load_as_floats_follow_peft() {
+    assert_follow("dense", &["gptq-8bit", "gptq-3bit", "gptq-permuted", "ct-w8a8"]);
+    assert_follow("experts", &["ct-6bit"]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn dense_models_follow_peft() {
     assert_follow("dense", &FORMATS);

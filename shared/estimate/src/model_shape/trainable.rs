@@ -58,7 +58,7 @@ impl SizingSpec {
             vocab_size: model.vocab_size as u64,
             max_position_embeddings: Some(model.max_position_embeddings as u64),
             tie_word_embeddings: model.tie_word_embeddings,
-            gated: gpt.is_none() && model.features.mlp != MlpKind::SquaredRelu,
+            gated: gpt.is_none() && model.features.mlp.has_gate(),
             experts: count as u64,
             experts_used: chosen as u64,
             layer_norm: gpt.is_some(),
@@ -134,9 +134,13 @@ fn linears_of(module: &ModuleSpec) -> Vec<(&'static str, Linear)> {
     };
     let (out, inp) = ((module.shape[0] / count / names.len()) as u64, module.shape[1] as u64);
     let layer = |name| {
-        // GPT-2's `c_proj` has two roles.
+        // GPT-2's `c_proj` and Muse Glimmer's `gate_proj` have two roles.
         let slots = slots_of(name, "");
-        let slot = if module.gguf == "ffn_down" { slots.last() } else { slots.first() };
+        let slot = match (module.gguf, name) {
+            ("ffn_down", _) => slots.last(),
+            ("attn_gate", "gate_proj") => None,
+            _ => slots.first(),
+        };
         let slot = slot.copied().unwrap_or(Slot::Other);
         (name, Linear { slot, out, inp, count: count as u64, blocks: 1 })
     };

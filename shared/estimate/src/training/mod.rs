@@ -259,7 +259,7 @@ impl<'a> Training<'a> {
         let (h, chunk) = (model.hidden_size as u64, logits_chunk_rows(pass.number == BF16) as u64);
         let (rows, v) = match self.has_values {
             true => (self.labelled, 1),
-            false => (self.labelled.min(chunk), model.vocab_size as u64),
+            false => (self.labelled.min(chunk), model.head_rows() as u64),
         };
         // Soft capping needs the capped logits beside their gradient. GEMMs in bf16 use a rounded
         // copy of the gradient.

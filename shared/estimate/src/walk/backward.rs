@@ -102,7 +102,7 @@ impl Walk<'_> {
             }
             Op::Repeat(_) => (Terms::Of(F32), pass.elements(inputs[0]) * given),
             Op::SumParts(_) => (Terms::Of(given), 0),
-            Op::Dots(_) => (Terms::LikeInputs, 0),
+            Op::Dots(_) | Op::Xielu(_) => (Terms::LikeInputs, 0),
             Op::Gated(_) if pass.device == Device::Cuda => {
                 // The gradient of `up` takes the place of that of the output. Where the engine fuses this node
                 // with the layer after it, the peak is that of the layer.

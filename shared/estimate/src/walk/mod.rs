@@ -249,6 +249,7 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
         | Op::Repeat(_)
         | Op::Dots(_)
         | Op::Gate(_)
+        | Op::Xielu(_)
         | Op::Rotate(_)
         | Op::Lookup { .. }
         | Op::Dispatch(_)

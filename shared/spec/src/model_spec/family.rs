@@ -7,7 +7,7 @@
 use super::gpt_form::GptForm;
 use super::keys::Keys;
 use super::names::{LLAMA_NAMES, Names};
-use super::{Activation, ModelSpec, ModelSpecError, NormPlacement};
+use super::{Activation, MlpKind, ModelSpec, ModelSpecError, NormPlacement};
 
 /// Properties of one architecture.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,8 @@ pub(super) struct Family {
     /// Value of `architectures` in `config.json`.
     pub(super) class: &'static str,
     pub(super) hidden_act: Activation,
+    /// Form of the MLPs, unless `read` sets it. Only a gated one reads `hidden_act`.
+    pub(super) mlp: MlpKind,
     pub(super) tie_word_embeddings: bool,
     /// Default width of a head; `None` for `hidden_size / num_attention_heads`.
     pub(super) head_dim: Option<usize>,
@@ -103,6 +105,7 @@ impl Family {
         gguf: "llama",
         class: "LlamaForCausalLM",
         hidden_act: Activation::Silu,
+        mlp: MlpKind::Gated,
         tie_word_embeddings: false,
         head_dim: None,
         num_key_value_heads: None,

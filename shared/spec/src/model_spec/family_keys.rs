@@ -5,6 +5,12 @@ use serde_json::Value;
 use super::keys::{INFINITY, Keys};
 use super::{Experts, LayerType, ModelSpecError};
 
+/// Words of `layer_types` in a family that has only attention.
+pub(super) const ATTENTION_TYPES: [(&str, LayerType); 2] = [
+    ("full_attention", LayerType::FullAttention),
+    ("sliding_attention", LayerType::SlidingAttention),
+];
+
 impl Keys<'_> {
     /// Returns the meaning of the word at `key`.
     pub(super) fn word<T: Copy>(
@@ -38,6 +44,21 @@ impl Keys<'_> {
         let listed =
             self.words("layer_types", words, "a list of this architecture's kinds of layers")?;
         Ok(listed.unwrap_or_else(|| (0..layers).map(default).collect()))
+    }
+
+    /// Returns those of `layers` blocks that are marked in `marks`, which come from the list at `key`.
+    pub(super) fn blocks_with(
+        &self,
+        key: &str,
+        marks: Option<Vec<bool>>,
+        layers: usize,
+    ) -> Result<Option<Vec<usize>>, ModelSpecError> {
+        match marks {
+            Some(marks) if marks.len() < layers => {
+                Err(self.invalid(key, format!("has {} entries", marks.len()), "one per block"))
+            }
+            marks => Ok(marks.map(|marks| (0..layers).filter(|layer| marks[*layer]).collect())),
+        }
     }
 
     /// Reads the common keys of a mixture of experts with softmax scores; `width` is the key of an expert's

@@ -44,13 +44,26 @@ pub struct Features {
     /// Embeddings of hashed n-grams (Qwen4).
     #[serde(skip_serializing_if = "is_default")]
     pub ngrams: Option<NGrams>,
+    /// Whether each embedding is normalised, without a weight (Muse Glimmer).
+    #[serde(skip_serializing_if = "is_default")]
+    pub normed_embedding: bool,
+    /// Term added to the mean square in the norms after the layers, if it differs (Muse Glimmer).
+    #[serde(skip_serializing_if = "is_default")]
+    pub post_norm_eps: Option<f64>,
+    /// Whether the final norm multiplies by `w`, although the others multiply by `1 + w` (Muse Glimmer).
+    #[serde(skip_serializing_if = "is_default")]
+    pub plain_final_norm: bool,
+    /// Rows of the head, if it has fewer than the embedding. The later tokens stand for images and
+    /// sounds (Apertus 1.5).
+    #[serde(skip_serializing_if = "is_default")]
+    pub head_rows: Option<usize>,
 }
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Constant factors (Granite). `None` keeps the usual value.
+/// Constant factors (Granite, Muse Glimmer). `None` keeps the usual value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Multipliers {
@@ -76,6 +89,9 @@ pub struct AttentionFeatures {
     pub full_heads: Option<(usize, usize)>,
     /// Whether queries and keys are normalised over all heads at once (Olmo 3).
     pub wide_qk_norm: bool,
+    /// Whether each head of the queries and keys is normalised, without a weight (Muse Glimmer).
+    #[serde(skip_serializing_if = "is_default")]
+    pub bare_qk_norm: bool,
     /// Whether each head of the values is normalised, without a weight (Gemma 4).
     pub value_norm: bool,
     /// Whether blocks with full attention use their projected keys as values (Gemma 4).
@@ -99,6 +115,8 @@ pub enum AttentionGate {
     InQueries,
     /// A projection of its own gives one gate per head (LFM3).
     PerHead,
+    /// A projection of its own gives one gate per element (Muse Glimmer).
+    PerElement,
 }
 
 /// Small attention whose scores choose the groups of tokens that a query attends to.
@@ -201,6 +219,8 @@ pub enum MlpKind {
     FusedGated,
     /// `down(relu(up(x))²)`.
     SquaredRelu,
+    /// `down(xielu(up(x)))`, whose activation function has parameters (arXiv 2411.13010).
+    Xielu,
     /// gpt-oss' SwiGLU, in which rows of the gate and of up alternate, see
     /// [`Gate::ClampedSwiglu`](fleetune_basics::Gate::ClampedSwiglu).
     ClampedSwiglu {
@@ -209,6 +229,14 @@ pub enum MlpKind {
         /// Bound of gate and up.
         limit: f64,
     },
+}
+
+impl MlpKind {
+    /// Returns whether a gate multiplies the output of `up`.
+    #[must_use]
+    pub fn has_gate(self) -> bool {
+        !matches!(self, Self::SquaredRelu | Self::Xielu)
+    }
 }
 
 /// Mixture of experts.

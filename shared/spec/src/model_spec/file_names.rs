@@ -3,7 +3,7 @@
 //!
 //! Reference: `conversion_mapping.py` of transformers.
 
-use super::{EMBEDDING_MODULE, HEAD_MODULE, ModelSpec};
+use super::{EMBEDDING_MODULE, HEAD_MODULE, ModelSpec, ModuleRole, ModuleSpec};
 
 /// Prefix of all canonical names but that of the head.
 const MODEL: &str = "model.";
@@ -16,15 +16,19 @@ const WRAPPED_WITH_HEAD: &str = "language_model.";
 
 /// Parts of a model that text never reaches: vision, audio, their projectors and multi-token
 /// prediction.
-pub(crate) const UNUSED_PARTS: [&str; 10] = [
+pub(crate) const UNUSED_PARTS: [&str; 14] = [
     "audio_tower",
+    "audio_tokenizer",
     "connector",
     "embed_audio",
     "embed_vision",
     "mtp",
     "multi_modal_projector",
+    "vision_adapter",
     "vision_embedder",
     "vision_model",
+    "vision_projection",
+    "vision_tokenizer",
     "vision_tower",
     "visual",
 ];
@@ -36,6 +40,12 @@ const KEY_VALUE_MODULES: [&str; 3] = ["self_attn.k_proj", "self_attn.v_proj", "s
 #[must_use]
 pub fn transposes_linears(model: &ModelSpec) -> bool {
     model.model_type == "gpt2"
+}
+
+/// Returns whether files store the one number of `module` as a tensor without dimensions.
+#[must_use]
+pub fn is_stored_as_scalar(module: &ModuleSpec) -> bool {
+    module.role == ModuleRole::Buffer && module.leaf.starts_with("act_fn.")
 }
 
 /// Replaces the first parts of `name` by the first `(from, to)` of `paths` that matches them.

@@ -12,8 +12,8 @@ use super::skipped::dense_linears;
 use super::stored::fp8_block;
 use super::text_config::TextConfig;
 use super::{
-    Activation, Features, LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling,
-    StoredWeights,
+    Activation, Features, LayerType, MlpKind, ModelSpec, ModelSpecError, NormPlacement,
+    RopeScaling, StoredWeights,
 };
 
 impl ModelSpec {
@@ -88,7 +88,11 @@ impl ModelSpec {
             pad_token_id: keys.optional("pad_token_id", "a token id", token)?.flatten(),
             stored: StoredWeights::from_config(keys)?,
             dense_linears: BTreeMap::new(),
-            features: Features { wrapper: config.wrapper.clone(), ..Features::default() },
+            features: Features {
+                wrapper: config.wrapper.clone(),
+                mlp: family.mlp,
+                ..Features::default()
+            },
             model_type: family.model_type.to_owned(),
         };
         spec.check_sizes().map_err(|why| ModelSpecError::Shape { place: CONFIG, why })?;
@@ -215,6 +219,9 @@ fn activation_of(keys: Keys<'_>, family: &Family) -> Result<Activation, ModelSpe
             &["gelu_new", "gelu_fast", "gelu_pytorch_tanh"]
         };
         keys.optional(key, names[0], |value| names.iter().position(|name| value == *name))?;
+        return Ok(family.hidden_act);
+    }
+    if family.mlp != MlpKind::Gated {
         return Ok(family.hidden_act);
     }
     // transformers ignores `hidden_act` for Gemma.

@@ -166,6 +166,12 @@ impl ModelSpec {
         self.features.multipliers.attention.unwrap_or(usual)
     }
 
+    /// Returns the rows of the head. Only tokens below that number are taken and written.
+    #[must_use]
+    pub fn head_rows(&self) -> usize {
+        self.features.head_rows.unwrap_or(self.vocab_size)
+    }
+
     /// Returns the factor on embeddings.
     #[must_use]
     pub fn embedding_scale(&self) -> f64 {

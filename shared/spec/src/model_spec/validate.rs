@@ -1,6 +1,8 @@
 //! Checks that the values of a configuration agree with one another.
 
-use super::{LayerType, ModelSpec, ModelSpecError, RecurrentMixer, RopeScaling, SharedExpert};
+use super::{
+    LayerType, MlpKind, ModelSpec, ModelSpecError, RecurrentMixer, RopeScaling, SharedExpert,
+};
 
 const DAMAGED: &str = "sizes are beyond any known model, the file is likely damaged";
 
@@ -112,7 +114,8 @@ impl ModelSpec {
         }
         let varies =
             features.shared_kv_layers > 0 || features.values_from_keys || features.gate.is_some();
-        require(!varies || self.qk_norm && !self.fused_projections, || {
+        let has_norms = self.qk_norm || features.bare_qk_norm;
+        require(!varies || has_norms && !self.fused_projections, || {
             "this kind of attention needs separate projections and norms of their heads".into()
         })?;
         require(features.query_growth.is_none_or(|(_, every)| every > 0), || DAMAGED.into())?;
@@ -173,6 +176,7 @@ impl ModelSpec {
 
     fn check_experts(&self) -> Result<(), String> {
         let Some(experts) = &self.features.experts else { return Ok(()) };
+        require(self.features.mlp != MlpKind::Xielu, || "experts cannot have xIELU".into())?;
         let shared = match experts.shared {
             Some(SharedExpert::Plain(width) | SharedExpert::Gated(width)) => width,
             Some(SharedExpert::Parallel) | None => 1,
@@ -200,6 +204,13 @@ impl ModelSpec {
             .streams
             .is_none_or(|it| plausible(&[it.count, self.hidden_size]) && plausible(&[it.rank]));
         require(per_layer && streams, || DAMAGED.into())?;
+        if let Some(rows) = features.head_rows {
+            require((1..self.vocab_size).contains(&rows) && !self.tie_word_embeddings, || {
+                format!(
+                    "output_vocab_size {rows} needs a larger vocab_size, and a head that is not tied"
+                )
+            })?;
+        }
         let Some(ngrams) = &features.ngrams else { return Ok(()) };
         let functions = ngrams.size.saturating_sub(1).saturating_mul(ngrams.heads);
         let sizes = [

@@ -24,6 +24,15 @@ impl AdapterConfig {
                 expected,
             ));
         }
+        if module.kind == ModuleKind::Embedding && model.features.normed_embedding {
+            let expected = "no embedding of this model, because PEFT would add the adapter after its \
+                            norm and merge it before; name it in `modules_to_save`";
+            return Err(TargetError::new(
+                "target_modules",
+                format!("a match of `{name}`"),
+                expected,
+            ));
+        }
         if !is_parameter && module.kind != ModuleKind::Embedding {
             return Ok(());
         }

@@ -130,14 +130,25 @@ impl AdapterConfig {
             || targets.matches("lm_head", ModuleKind::Head)?)
     }
 
-    /// Returns PEFT's limitation on a base of 4-bit integers, as of transformers 5.27.
+    /// Returns PEFT's limitation on a base of integers, as of transformers 5.27.
     fn peft_on_packed(&self, base: &LintBase) -> Option<&'static str> {
         let (model, packed) = (base.model()?, base.packed()?);
         let has_experts = model.features.experts.is_some();
         if packed.layout == PackedLayout::CompressedTensors {
-            return (has_experts && packed.is_asymmetric()).then_some(
+            if packed.has_scheme(|it| it.is_permuted) {
+                return Some(
+                    "compressed-tensors does not load `actorder: group`; merge it into its base",
+                );
+            }
+            return (has_experts && packed.has_scheme(|it| !it.symmetric)).then_some(
                 "transformers does not load the base, whose experts have zero points; merge it into \
                  its base",
+            );
+        }
+        if packed.scales_activations(model) && self.peft_type == PeftType::Lora {
+            return Some(
+                "it gives LoRA of `dense_4h_to_h` the activations after AWQ's division, and computes \
+                 something else; merge it into its base, or train without that layer",
             );
         }
         if vllm::adapts_experts(self) {
@@ -225,6 +236,8 @@ mod tests {
         for (keys, setting) in [
             (json!({"sym": false}), "`sym: false`"),
             (json!({"dynamic": {".*q_proj": {"sym": false}}}), "`sym: false`"),
+            (json!({"bits": 3}), "2 or 3 bits"),
+            (json!({"desc_act": true}), "`desc_act: true`"),
             (json!({"desc_act": true, "static_groups": true}), "`desc_act: true`"),
         ] {
             let refused = gptq(keys);
@@ -232,7 +245,15 @@ mod tests {
             assert!(refused.vllm_note().unwrap().contains(setting));
         }
         let awq = base("gpt_oss", json!({"quant_method": "awq"}));
-        for taken in [&gptq(json!({})), &gptq(json!({"desc_act": true, "group_size": -1})), &awq] {
+        let scaled = base("gpt_neox", json!({"quant_method": "awq"}));
+        assert_lints(
+            &[],
+            &scaled,
+            &["PEFT: it gives LoRA of `dense_4h_to_h`", "scaled activations"],
+        );
+        for taken in
+            [&gptq(json!({"bits": 8})), &gptq(json!({"desc_act": true, "group_size": -1})), &awq]
+        {
             assert_lints(&[], taken, &[]);
             assert_eq!(taken.vllm_note(), None);
         }

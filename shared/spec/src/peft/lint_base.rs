@@ -1,7 +1,6 @@
 //! The properties of a base that decide whether other programs load its adapters.
 
 use crate::ModelSpec;
-use crate::model_spec::packed::blocks::has_packed_weights;
 use crate::model_spec::packed::{PackedConfig, PackedLayout};
 use crate::model_spec::{ModelSpecError, StoredWeights};
 
@@ -12,7 +11,7 @@ pub enum LintBase {
     Folder {
         /// Its architecture.
         model: Box<ModelSpec>,
-        /// Its settings of AWQ, GPTQ or compressed-tensors, if it has 4-bit integers.
+        /// Its settings of AWQ, GPTQ or compressed-tensors, if it has integers.
         packed: Option<PackedConfig>,
     },
     /// A GGUF file.
@@ -28,7 +27,7 @@ impl LintBase {
     /// As [`ModelSpec::from_hf_config`].
     pub fn from_hf_config(text: &str) -> Result<Self, ModelSpecError> {
         let model = Box::new(ModelSpec::from_hf_config(text)?);
-        let packed = PackedConfig::from_hf_config(text)?.filter(|_| has_packed_weights(&model));
+        let packed = PackedConfig::from_hf_config(text)?.filter(PackedConfig::has_integers);
         Ok(Self::Folder { model, packed })
     }
 

@@ -20,7 +20,7 @@ const FUSED_PATTERN: &str = r".*\.gate_up_proj";
 
 /// Returns whether PEFT takes the names of [`FORMER_MODULES`] for parameters of `model`.
 fn has_former_modules(model: &ModelSpec, kind: PeftType) -> bool {
-    kind == PeftType::Lora && model.model_type == "qwen3_moe"
+    kind == PeftType::Lora && matches!(model.model_type.as_str(), "qwen3_moe" | "mellum")
 }
 
 /// Returns whether PEFT refuses LoRA on `module`, because Mamba's fused kernel would bypass it.
@@ -51,10 +51,15 @@ impl ModelSpec {
         };
         let (mut feed_forward, mut mixer): (Vec<_>, Vec<_>) =
             all_linear(self, PeftType::Lora).into_iter().partition(is_feed_forward);
-        // GPT-2 has this name in both.
-        if let Some(name) = feed_forward.iter_mut().find(|name| *name == "c_proj") {
-            *name = "mlp.c_proj".into();
-            mixer.push("attn.c_proj".into());
+        // GPT-2 and Muse Glimmer have such a name in both.
+        for (attention, leaf) in [("attn", "c_proj"), ("self_attn", "gate_proj")] {
+            let in_attention = format!("{attention}.{leaf}");
+            if let Some(name) = feed_forward.iter_mut().find(|name| *name == leaf)
+                && modules.iter().any(|it| ends_with(&it.name, &in_attention))
+            {
+                *name = format!("mlp.{leaf}");
+                mixer.push(in_attention);
+            }
         }
         (feed_forward, mixer)
     }
@@ -70,7 +75,7 @@ impl AdapterConfig {
     /// Returns the configuration with what PEFT derives from `model` written out. Resolving it again
     /// changes nothing.
     ///
-    /// On a Qwen3 MoE, names of the experts' layers and of the router in `target_modules` move to
+    /// On a Qwen3 MoE or a Mellum, names of the experts' layers and of the router in `target_modules` move to
     /// `target_parameters`, and the matrix of gate and up gets twice the rank.
     ///
     /// # Errors

@@ -16,22 +16,26 @@ pub(super) const MERGE: &str = "merge it into its base and serve that";
 const RANKS: [usize; 7] = [16, 32, 64, 128, 256, 320, 512];
 
 impl LintBase {
-    /// Returns the setting of a GPTQ checkpoint for which vLLM refuses it.
-    fn gptq_refused_by_vllm(&self) -> Option<&'static str> {
-        let packed = self.packed().filter(|_| self.is_gptq())?;
-        if packed.is_asymmetric() {
-            return Some("`sym: false`");
-        }
-        packed.has_ordered_groups.then_some("`desc_act: true` and groups")
+    /// Returns the format of a packed checkpoint, if vLLM refuses it.
+    fn format_refused_by_vllm(&self) -> Option<&'static str> {
+        let (model, packed, is_gptq) = (self.model()?, self.packed()?, self.is_gptq());
+        let formats = [
+            (is_gptq && packed.has_scheme(|it| it.bits < 4), "GPTQ with 2 or 3 bits"),
+            (is_gptq && packed.has_scheme(|it| !it.symmetric), "GPTQ with `sym: false`"),
+            (is_gptq && packed.has_ordered_groups, "GPTQ with `desc_act: true` and groups"),
+            (packed.has_scheme(|it| it.is_permuted), "compressed-tensors with `actorder: group`"),
+            (packed.scales_activations(model), "AWQ with scaled activations"),
+        ];
+        formats.into_iter().find_map(|(is, format)| is.then_some(format))
     }
 
     /// Returns a note for the time before training, if vLLM refuses the settings of this checkpoint.
     #[must_use]
     pub fn vllm_note(&self) -> Option<String> {
-        self.gptq_refused_by_vllm().map(|setting| {
+        self.format_refused_by_vllm().map(|format| {
             format!(
-                "vLLM does not load this base, which is GPTQ with {setting}; to serve the adapter \
-                 there on 4 bits, train on AWQ, or on symmetric GPTQ without `desc_act`"
+                "vLLM does not load this base, which is {format}; to serve the adapter there \
+                 without a merge, train on symmetric GPTQ in 4 or 8 bits without `desc_act`"
             )
         })
     }
@@ -52,8 +56,8 @@ pub(super) fn of_base(base: &LintBase) -> Option<String> {
             "it has no implementation of its own for `{}`, so it may not load the base",
             model.model_type
         )),
-        LintBase::Folder { .. } => base.gptq_refused_by_vllm().map(|setting| {
-            format!("it does not load the base, which is GPTQ with {setting}; {MERGE}, as floats")
+        LintBase::Folder { .. } => base.format_refused_by_vllm().map(|format| {
+            format!("it does not load the base, which is {format}; {MERGE}, as floats")
         }),
     }
 }
@@ -127,7 +131,7 @@ fn takes_stacks(model: &ModelSpec) -> bool {
 
 fn lacks_class(model: &ModelSpec) -> bool {
     match model.model_type.as_str() {
-        "qwen4_text" => true,
+        "qwen4_text" | "mellum" | "apertus1p5_text" => true,
         "qwen4_moe_text" | "gemma4_unified_text" => model.features.wrapper.is_none(),
         _ => false,
     }

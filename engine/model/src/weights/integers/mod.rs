@@ -1,39 +1,42 @@
-//! Weights in the 4-bit integers of AWQ, GPTQ and compressed-tensors. They are repacked into ggml's blocks
-//! while they are read, one at a time; [`Int4Matrix`] describes the shapes.
+//! Weights in the integers of AWQ, GPTQ and compressed-tensors, which are read one at a time. Those that
+//! have a [`BlockFormat`] are repacked into ggml's blocks, and the others become floats. [`fields`] describes
+//! the shapes.
 //!
 //! ```text
 //!                   AWQ and GPTQ  compressed-tensors
-//!   codes     I32   M.qweight     M.weight_packed
+//!   codes     I32   M.qweight     M.weight_packed      or M.weight as I8, with a code in each byte
 //!   scales    float M.scales      M.weight_scale
-//!   zeros     I32   M.qzeros      M.weight_zero_point  may be absent if symmetric; I8 in early files
+//!   zeros     I32   M.qzeros      M.weight_zero_point  may be absent if symmetric; may be I8
 //!   groups    I32   M.g_idx       M.weight_g_idx       may be absent; the group of each input
 //!   shape     int                 M.weight_shape       may be absent
+//!   divisors  float act.scales                         beside M in AWQ's GPT-NeoX; one for each input
 //! ```
 
+mod fields;
 #[cfg(test)]
 mod tests;
+mod unpacked;
 
 use std::sync::Arc;
 
 use candle_core::quantized::GgmlDType;
-use fleetune_compute::quant::GgufBlocks;
-use fleetune_compute::quant::int4::{Int4Layout, Int4Matrix};
+use fleetune_compute::quant::int4::{CodeLayout, Int4Matrix};
+use fleetune_compute::quant::{GgufBlocks, QuantizedStorage};
 use fleetune_compute::tensor::slices::view;
 use fleetune_spec::model_spec::packed::blocks::{BLOCK_WEIGHTS, BlockFormat};
-use fleetune_spec::model_spec::packed::{Int4Scheme, PackedConfig, PackedLayout};
+use fleetune_spec::model_spec::packed::{
+    AFTER_SCALED_ACTIVATION, IntegerScheme, PackedConfig, PackedLayout,
+};
 use safetensors::tensor::Dtype;
 
+use self::fields::{Fields, numbers, ones, words};
+use self::unpacked::Unpacked;
 use crate::weights::shards::Shards;
 use crate::{EngineError, Result};
 
-/// Codes or zero points in a word.
-const PER_WORD: usize = 8;
-/// A word with 1 in each place.
-const ONES: u32 = 0x1111_1111;
 /// Largest relative error of a matrix's scales in f16. Rounding gives at most 0.0005, and more comes from
 /// underflow. Single rows may underflow, since published models have dead ones.
 const SCALES_ERROR_MAX: f64 = 0.01;
-const WAY_OUT: &str = "use the model that it was made from";
 
 /// Last names of the tensors of a weight.
 #[derive(Debug)]
@@ -53,6 +56,9 @@ const OF_COMPRESSED: Leaves = Leaves {
     groups: "weight_g_idx",
 };
 const SHAPE: &str = "weight_shape";
+/// Last name of the codes of compressed-tensors' `int-quantized`.
+const BYTES: &str = "weight";
+const DIVISORS: &str = "act.scales";
 
 /// Returns the weight whose codes the tensor `name` would be.
 pub(crate) fn weight_of_codes(name: &str) -> Option<String> {
@@ -62,6 +68,9 @@ pub(crate) fn weight_of_codes(name: &str) -> Option<String> {
 
 /// Returns the weight that the tensor `name` would describe.
 pub(crate) fn owner(name: &str) -> Option<String> {
+    if let Some(parent) = name.strip_suffix(DIVISORS).filter(|it| it.ends_with('.')) {
+        return Some(format!("{parent}{AFTER_SCALED_ACTIVATION}.weight"));
+    }
     let (module, leaf) = name.rsplit_once('.')?;
     let has_it = |it: &Leaves| [it.scales, it.zeros, it.groups, SHAPE].contains(&leaf);
     [OF_GPTQ, OF_COMPRESSED].iter().any(has_it).then(|| format!("{module}.weight"))
@@ -69,16 +78,20 @@ pub(crate) fn owner(name: &str) -> Option<String> {
 
 /// A weight whose tensors have the shapes that the configuration implies.
 #[derive(Debug)]
-pub(crate) struct Int4 {
+pub(crate) struct Integers {
     /// Name of its module in the files.
     module: String,
+    /// Name of the tensor of its codes.
+    codes: String,
+    /// Name of the tensor of its divisors, if it has one.
+    divisors: Option<String>,
     layout: PackedLayout,
-    scheme: Int4Scheme,
+    scheme: IntegerScheme,
     /// `[out, in]`.
     pub(crate) dims: [usize; 2],
 }
 
-impl Int4 {
+impl Integers {
     /// Opens the weight whose codes are the tensor `codes`, and reads no values.
     ///
     /// # Errors
@@ -89,34 +102,46 @@ impl Int4 {
         config: Option<&PackedConfig>,
     ) -> Result<Self> {
         let (module, leaf) = codes.rsplit_once('.').unwrap_or_default();
-        let scheme = config.map(|it| it.int4_scheme(module)).transpose();
+        let scheme = config.map(|it| it.integer_scheme(module)).transpose();
         let scheme =
             scheme.map_err(|error| shards.invalid(codes, &format!("has no scheme: {error}")))?;
-        let layout = config.map(|it| it.layout).filter(|it| leaves(*it).codes == leaf);
-        let Some((layout, scheme)) = layout.zip(scheme.flatten()) else {
+        let has_bytes = leaf == BYTES;
+        let layout = config.map(|it| it.layout).filter(|it| has_bytes || leaves(*it).codes == leaf);
+        let Some((layout, scheme)) =
+            layout.zip(scheme.flatten().filter(|it| !has_bytes || it.bits == 8))
+        else {
             let why = "holds packed integers, which `quantization_config` in config.json does not describe";
             return Err(shards.invalid(codes, why));
         };
+        let unpacked = |words| numbers(words, scheme.bits);
         let dims = match (layout, shards.shape(codes)?) {
-            (PackedLayout::Awq, &[width @ (1..), words @ (1..)]) => [PER_WORD * words, width],
-            (PackedLayout::Gptq { .. }, &[words @ (1..), rows @ (1..)]) if rows % PER_WORD == 0 => {
-                [rows, PER_WORD * words]
-            }
-            (PackedLayout::CompressedTensors, &[rows @ (1..), words @ (1..)]) => {
-                [rows, PER_WORD * words]
+            (_, &[rows @ (1..), width @ (1..)]) if has_bytes => [rows, width],
+            (PackedLayout::Awq, &[width @ (1..), words @ (1..)]) => [unpacked(words), width],
+            (PackedLayout::Gptq { .. }, &[words @ (1..), rows @ (1..)])
+            | (PackedLayout::CompressedTensors, &[rows @ (1..), words @ (1..)]) => {
+                [rows, unpacked(words)]
             }
             (_, other) => {
-                let why = format!("is {other:?}, expected a matrix of whole words");
-                return Err(shards.invalid(codes, &why));
+                return Err(shards.invalid(codes, &format!("is {other:?}, expected a matrix")));
             }
         };
-        let weight = Self { module: module.to_owned(), layout, scheme, dims };
+        let divisors = module
+            .strip_suffix(AFTER_SCALED_ACTIVATION)
+            .map(|parent| format!("{parent}{DIVISORS}"));
+        let divisors = divisors.filter(|name| shards.has(name));
+        let (module, codes) = (module.to_owned(), codes.to_owned());
+        let weight = Self { module, codes, divisors, layout, scheme, dims };
         weight.check_shapes(shards).map(|()| weight)
     }
 
-    /// Returns the smallest format of blocks that holds the weight.
-    pub(crate) fn format(&self) -> BlockFormat {
-        BlockFormat::of(self.scheme)
+    /// Returns the smallest format of blocks that holds the weight; `None` if only floats do.
+    pub(crate) fn format(&self) -> Option<BlockFormat> {
+        BlockFormat::of(self.scheme, self.layout, self.dims).filter(|_| !self.is_divided())
+    }
+
+    /// Returns whether its floats have the factors by which AWQ divides the activation before it.
+    pub(crate) fn is_divided(&self) -> bool {
+        self.divisors.is_some()
     }
 
     /// Returns the dtype of the scales, which is that of the weight before quantisation.
@@ -126,19 +151,24 @@ impl Int4 {
 
     /// Checks all but the values of the codes and the scales.
     pub(crate) fn check(&self, shards: &Shards) -> Result<()> {
-        self.check_groups(shards)?;
+        self.groups_of_inputs(shards)?;
         self.zeros(shards).map(drop)
     }
 
-    /// Reads `weights`, which have one width, as the consecutive rows of a matrix of blocks.
+    /// Reads `weights`, which have one width, as the consecutive rows of a matrix of blocks; `None` if one
+    /// has no [format](Self::format).
     ///
     /// # Errors
     /// Naming file and tensor, if a weight cannot be repacked or is damaged.
-    pub(crate) fn read(shards: &Shards, weights: &[&Self]) -> Result<Arc<GgufBlocks>> {
-        let kind = match weights.iter().map(|it| it.format()).max() {
+    pub(crate) fn read_blocks(
+        shards: &Shards,
+        weights: &[&Self],
+    ) -> Result<Option<Arc<GgufBlocks>>> {
+        let formats: Option<Vec<_>> = weights.iter().map(|it| it.format()).collect();
+        let kind = match formats.into_iter().flatten().max() {
             Some(BlockFormat::Q4_0) => GgmlDType::Q4_0,
             Some(BlockFormat::Q4_1) => GgmlDType::Q4_1,
-            None => return Err(EngineError::internal("a matrix without parts")),
+            None => return Ok(None),
         };
         let (rows, width) = (weights.iter().map(|it| it.dims[0]).sum(), weights[0].dims[1]);
         let row_bytes = width / BLOCK_WEIGHTS * kind.type_size();
@@ -149,40 +179,79 @@ impl Int4 {
             weight.repack_into(shards, kind, own)?;
             rest = later;
         }
-        GgufBlocks::from_bytes(kind, &blocks, rows, width).map(Arc::new)
+        GgufBlocks::from_bytes(kind, &blocks, rows, width).map(|it| Some(Arc::new(it)))
+    }
+
+    /// Reads the weight for a conversion to floats. If it has blocks, the values are theirs.
+    ///
+    /// # Errors
+    /// As [`Self::read_blocks`].
+    pub(crate) fn read(&self, shards: &Shards) -> Result<Arc<dyn QuantizedStorage>> {
+        if let Some(blocks) = Self::read_blocks(shards, &[self])? {
+            return Ok(blocks);
+        }
+        let floats = |name: &str| Ok::<_, EngineError>(view(&shards.read(name)?)?.to_vec());
+        let divisors = self.divisors.as_deref().map(floats).transpose()?;
+        let divisors = divisors.unwrap_or_else(|| vec![1.0; self.dims[1]]);
+        let inputs = self.groups_of_inputs(shards)?.into_iter().zip(divisors).collect();
+        let scales = floats(&self.name(|it| it.scales))?;
+        let zeros = self.zeros(shards)?.unwrap_or_else(|| vec![self.middle(); scales.len()]);
+        let codes = match shards.bytes(&self.codes, self.dtype_of_codes())? {
+            signed if self.has_bytes() => {
+                signed.into_iter().map(|it| it.wrapping_add(self.middle())).collect()
+            }
+            words => self.fields(&words).codes(self.dims),
+        };
+        Ok(Arc::new(Unpacked { codes, layout: self.code_layout(), scales, zeros, inputs }))
     }
 
     fn repack_into(&self, shards: &Shards, kind: GgmlDType, out: &mut [u8]) -> Result<()> {
-        self.check_groups(shards)?;
-        let (codes, zeros) =
-            (shards.bytes(&self.name(|it| it.codes), Dtype::I32)?, self.zeros(shards)?);
+        self.groups_of_inputs(shards)?;
+        let (codes, zeros) = (shards.bytes(&self.codes, Dtype::I32)?, self.zeros(shards)?);
         let name = self.name(|it| it.scales);
         let scales = shards.read(&name)?;
-        let (layout, zeros_offset) = match self.layout {
-            PackedLayout::Awq => (Int4Layout::Awq, 0),
-            // GPTQModel subtracts from whole words, so a zero point of 0 borrows from its neighbour.
-            PackedLayout::Gptq { zeros_minus_one } => {
-                (Int4Layout::Gptq, ONES * u32::from(zeros_minus_one))
-            }
-            PackedLayout::CompressedTensors => (Int4Layout::CompressedTensors, 0),
-        };
         let matrix = Int4Matrix {
-            layout,
+            layout: self.code_layout(),
             dims: self.dims,
             group: self.group(),
             codes: codes.as_chunks().0,
             scales: &view(&scales)?,
-            zeros: zeros.as_ref().map(|it| it.as_chunks().0),
-            zeros_offset,
+            zeros: zeros.as_deref(),
         };
         if matrix.repack_into(kind, out)? <= SCALES_ERROR_MAX {
             return Ok(());
         }
-        Err(shards.invalid(&name, &format!("has scales beyond the range of f16; {WAY_OUT}")))
+        let why = "has scales beyond the range of f16; use the model that it was made from";
+        Err(shards.invalid(&name, why))
     }
 
     fn name(&self, leaf: fn(&Leaves) -> &'static str) -> String {
         format!("{}.{}", self.module, leaf(&leaves(self.layout)))
+    }
+
+    fn has_bytes(&self) -> bool {
+        self.codes.ends_with(&format!(".{BYTES}"))
+    }
+
+    fn dtype_of_codes(&self) -> Dtype {
+        if self.has_bytes() { Dtype::I8 } else { Dtype::I32 }
+    }
+
+    fn code_layout(&self) -> CodeLayout {
+        match self.layout {
+            PackedLayout::Awq => CodeLayout::Awq,
+            PackedLayout::Gptq { .. } => CodeLayout::Gptq,
+            PackedLayout::CompressedTensors => CodeLayout::CompressedTensors,
+        }
+    }
+
+    fn fields<'a>(&self, bytes: &'a [u8]) -> Fields<'a> {
+        Fields { words: bytes.as_chunks().0, bits: self.scheme.bits, layout: self.code_layout() }
+    }
+
+    /// Returns the zero point of a symmetric weight.
+    fn middle(&self) -> u8 {
+        1 << (self.scheme.bits - 1)
     }
 
     /// Returns the inputs that share a scale.
@@ -190,9 +259,13 @@ impl Int4 {
         self.scheme.group.unwrap_or(self.dims[1])
     }
 
+    fn groups(&self) -> usize {
+        self.dims[1].div_ceil(self.group())
+    }
+
     fn check_shapes(&self, shards: &Shards) -> Result<()> {
-        let ([rows, width], codes) = (self.dims, self.name(|it| it.codes));
-        let (groups, words) = (width.div_ceil(self.group()), rows.div_ceil(PER_WORD));
+        let ([rows, width], bits) = (self.dims, self.scheme.bits);
+        let (groups, words) = (self.groups(), words(rows, bits));
         let (scales, zeros) = (self.name(|it| it.scales), self.name(|it| it.zeros));
         let [of_scales, of_zeros] = match self.layout {
             PackedLayout::Awq | PackedLayout::Gptq { .. } => [[groups, rows], [groups, words]],
@@ -202,19 +275,19 @@ impl Int4 {
             PackedLayout::CompressedTensors => [[rows, groups], [words, groups]],
         };
         let has_zeros = shards.has(&zeros) || !self.scheme.symmetric;
+        let zeros = has_zeros.then_some((&zeros, of_zeros.to_vec()));
+        let divisors = self.divisors.as_ref().map(|name| (name, vec![width]));
         for (name, expected) in
-            [(&scales, of_scales)].into_iter().chain(has_zeros.then_some((&zeros, of_zeros)))
+            [(&scales, of_scales.to_vec())].into_iter().chain(zeros).chain(divisors)
         {
             if !shards.has(name) {
-                return Err(shards.invalid(
-                    &codes,
-                    &format!("needs `{}`, which is missing", name.escape_debug()),
-                ));
+                let why = format!("needs `{}`, which is missing", name.escape_debug());
+                return Err(shards.invalid(&self.codes, &why));
             }
             let found = shards.shape(name)?;
             if found != expected {
                 let why = format!(
-                    "is {found:?}, expected {expected:?} for a weight of {:?} in 4 bits and groups of {}; \
+                    "is {found:?}, expected {expected:?} for a weight of {:?} in {bits} bits and groups of {}; \
                      check the bits and `group_size` in config.json",
                     self.dims,
                     self.group()
@@ -222,41 +295,45 @@ impl Int4 {
                 return Err(shards.invalid(name, &why));
             }
         }
-        shards.unread_bytes(&codes, Dtype::I32)?;
+        shards.unread_bytes(&self.codes, self.dtype_of_codes())?;
         shards.unread(&scales).map(drop)
     }
 
-    /// Checks that the inputs fill whole blocks, and lie in their groups in order.
-    fn check_groups(&self, shards: &Shards) -> Result<()> {
-        let [rows, width] = self.dims;
-        if !width.is_multiple_of(BLOCK_WEIGHTS) {
-            let why =
-                format!("has {width} inputs, expected a multiple of {BLOCK_WEIGHTS}; {WAY_OUT}");
-            return Err(shards.invalid(&self.name(|it| it.codes), &why));
-        }
+    /// Returns the group of each input. Groups must be consecutive unless the scheme permutes them.
+    fn groups_of_inputs(&self, shards: &Shards) -> Result<Vec<usize>> {
+        let ([rows, width], group) = (self.dims, self.group());
         let shape = format!("{}.{SHAPE}", self.module);
         if shards.has(&shape) && integers(shards, &shape)? != [rows as i64, width as i64] {
             return Err(
                 shards.invalid(&shape, &format!("is not {:?}, the shape of the codes", self.dims))
             );
         }
-        let name = self.name(|it| it.groups);
+        let (name, consecutive) =
+            (self.name(|it| it.groups), Vec::from_iter((0..width).map(|at| at / group)));
         if !shards.has(&name) {
-            return Ok(());
+            let why =
+                format!("needs `{}`, since config.json permutes its groups", name.escape_debug());
+            return if self.scheme.is_permuted {
+                Err(shards.invalid(&self.codes, &why))
+            } else {
+                Ok(consecutive)
+            };
         }
-        let (found, group) = (integers(shards, &name)?, self.group());
-        let is_ordered =
-            (0..).zip(found.chunks(group)).all(|(at, own)| own.iter().all(|it| *it == at));
+        let found = integers(shards, &name)?;
         // compressed-tensors fills the tensor with −1 until it reorders.
-        let is_unset =
-            self.layout == PackedLayout::CompressedTensors && found.iter().all(|it| *it == -1);
-        if found.len() == width && (is_ordered || is_unset) {
-            return Ok(());
+        if self.layout == PackedLayout::CompressedTensors && found == vec![-1; width] {
+            return Ok(consecutive);
         }
-        let why = format!(
-            "does not put the {width} inputs into consecutive groups of {group}, as config.json says; \
-             permuted groups cannot be read, {WAY_OUT}"
-        );
+        let known = |it: i64| usize::try_from(it).ok().filter(|it| *it < self.groups());
+        let found = found.into_iter().map(known).collect::<Option<Vec<_>>>();
+        let why = match found.filter(|it| it.len() == width) {
+            Some(found) if self.scheme.is_permuted || found == consecutive => return Ok(found),
+            Some(_) => format!(
+                "does not put the {width} inputs into consecutive groups of {group}, as config.json says; \
+                 check `desc_act` and `static_groups`, or `actorder`"
+            ),
+            None => format!("does not give each of {width} inputs one of {} groups", self.groups()),
+        };
         Err(shards.invalid(&name, &why))
     }
 
@@ -265,34 +342,51 @@ impl Int4 {
             && shards.dtype(&self.name(|it| it.zeros)) == Some(Dtype::I8)
     }
 
-    /// Reads the words of zero points. Those of a symmetric weight are only checked.
+    /// Reads the zero points, in the order of the scales. Those of a symmetric weight are only checked.
     fn zeros(&self, shards: &Shards) -> Result<Option<Vec<u8>>> {
-        let name = self.name(|it| it.zeros);
+        let (name, middle) = (self.name(|it| it.zeros), self.middle());
         if !shards.has(&name) {
             return Ok(None);
         }
-        let words = if self.has_unpacked_zeros(shards) {
-            let words = packed_zeros(&shards.bytes(&name, Dtype::I8)?, self.dims[0]);
-            words.ok_or_else(|| shards.invalid(&name, "has a zero point outside -8 to 7"))?
+        let zeros = if self.has_unpacked_zeros(shards) {
+            let signed = shards.bytes(&name, Dtype::I8)?.into_iter();
+            Vec::from_iter(signed.map(|it| it.wrapping_add(middle)))
         } else {
-            shards.bytes(&name, Dtype::I32)?
+            self.unpack_zeros(shards.bytes(&name, Dtype::I32)?)
         };
-        if !self.scheme.symmetric {
-            return Ok(Some(words));
+        if zeros.iter().any(|it| it / 2 >= middle) {
+            let why = format!("has a zero point outside -{middle} to {}", middle - 1);
+            return Err(shards.invalid(&name, &why));
         }
-        // Symmetric files of GPTQ have 7 or 8, whichever version they name.
+        if !self.scheme.symmetric {
+            return Ok(Some(zeros));
+        }
+        // Symmetric files of GPTQ have the middle or one less, whichever version they name.
         let is_gptq = matches!(self.layout, PackedLayout::Gptq { .. });
-        let middle = if is_gptq && words.first() == Some(&0x77) { 0x77 } else { 0x88 };
-        // The last words of compressed-tensors may be filled up.
-        let whole =
-            &words[..words.len() / self.dims[0].div_ceil(PER_WORD) * (self.dims[0] / PER_WORD)];
-        if *whole == vec![middle; whole.len()] {
+        let expected = if is_gptq && zeros[0] == middle - 1 { middle - 1 } else { middle };
+        if zeros.iter().all(|it| *it == expected) {
             return Ok(None);
         }
-        Err(shards.invalid(
-            &name,
-            "has zero points other than 8, though config.json says that they are symmetric",
-        ))
+        let why = format!(
+            "has zero points other than {middle}, though config.json says that they are symmetric"
+        );
+        Err(shards.invalid(&name, &why))
+    }
+
+    /// Returns the zero points in `bytes`. Those of an asymmetric weight get the 1 back that GPTQ has taken.
+    fn unpack_zeros(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+        let (bits, counts) = (self.scheme.bits, [self.dims[0], self.groups()]);
+        if self.scheme.symmetric || self.layout != (PackedLayout::Gptq { zeros_minus_one: true }) {
+            return self.fields(&bytes).zeros(counts);
+        }
+        if bits == 3 {
+            return self.fields(&bytes).zeros(counts).into_iter().map(|it| (it + 1) % 8).collect();
+        }
+        // With other sizes GPTQModel subtracts from whole words, so a zero point of 0 borrows from its neighbour.
+        for word in bytes.as_chunks_mut().0 {
+            *word = u32::from_le_bytes(*word).wrapping_add(ones(bits)).to_le_bytes();
+        }
+        self.fields(&bytes).zeros(counts)
     }
 }
 
@@ -308,17 +402,4 @@ fn integers(shards: &Shards, name: &str) -> Result<Vec<i64>> {
     }
     let bytes = shards.bytes(name, Dtype::I32)?;
     Ok(bytes.as_chunks().0.iter().map(|it| i32::from_le_bytes(*it).into()).collect())
-}
-
-/// Returns the signed zero points `[rows, groups]` as the words `[⌈rows / 8⌉, groups]`; `None` if one has
-/// more than 4 bits.
-fn packed_zeros(signed: &[u8], rows: usize) -> Option<Vec<u8>> {
-    let groups = signed.len() / rows;
-    let mut words = vec![0; 4 * rows.div_ceil(PER_WORD) * groups];
-    for (at, zero) in signed.iter().enumerate() {
-        let (row, zero) = (at / groups, Some(zero.wrapping_add(8)).filter(|it| *it < 16)?);
-        let word = row / PER_WORD * groups + at % groups;
-        words[4 * word + row % PER_WORD / 2] |= zero << (4 * (row % 2));
-    }
-    Some(words)
 }

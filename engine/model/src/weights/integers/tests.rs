@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::quant::Weight;
-use fleetune_spec::StoredWeights;
 use fleetune_spec::model_spec::ModuleRole;
 use fleetune_spec::model_spec::packed::blocks::PackedSizes;
-use fleetune_spec::recipe::Quantization;
+use fleetune_spec::recipe::{Quantization, TargetModules};
+use fleetune_spec::{AdapterConfig, StoredWeights};
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
+use crate::adapter::{Adapter, OtherBase, disk};
 use crate::weights::quantize::read_weight;
 use crate::weights::source::{HEAD, head_warning, spec_of};
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
@@ -22,6 +23,8 @@ use crate::weights::weight_files::WeightFiles;
 
 /// The widths 32 and 160 end in a part of such a group.
 const GROUP: usize = 64;
+/// A word with 1 in each of its eight places.
+const ONES: u32 = 0x1111_1111;
 const DOWN: &str = "model.layers.0.mlp.down_proj";
 const AS_STORED: Quantization = Quantization::AsStored { bfloat16: false };
 
@@ -236,6 +239,79 @@ fn the_variants_of_published_files_have_the_same_values() {
 }
 
 #[test]
+fn permuted_groups_become_floats_that_can_be_quantised() {
+    let group_of = |input: usize| input % 3;
+    let groups = matrix(Dtype::I32, [1, 160], |_, input| group_of(input) as u32);
+    for (format, leaf, pointer) in
+        [("gptq", "g_idx", ""), ("pack-quantized", "weight_g_idx", "/config_groups/g/weights")]
+    {
+        let mut files = Files::new(format, false).with(leaf, Some(groups.clone()));
+        let keys = files.config["quantization_config"].pointer_mut(pointer).unwrap();
+        (keys["desc_act"], keys["actorder"]) = (true.into(), "group".into());
+        let folder = files.write();
+        let (opened, name) = (WeightFiles::open(folder.path()).unwrap(), format!("{DOWN}.weight"));
+        assert!(opened.spec().stored.is_none() && opened.can_be_quantized());
+        let weight = read_weight(&opened, &name, AS_STORED).unwrap();
+        for (at, found) in view(weight.as_dense().unwrap()).unwrap().iter().enumerate() {
+            let (row, group) = (at / 160, group_of(at % 160));
+            let steps = code(row, at % 160) as f32 - zero(row, group) as f32;
+            assert_eq!(*found, steps * scale(row, group), "{format}, {at}");
+        }
+        let eight_bits = Quantization::EightBit { bfloat16: false };
+        assert!(read_weight(&opened, &name, eight_bits).unwrap().as_dense().is_none());
+        for (tensor, why) in [
+            (None, "since config.json permutes its groups"),
+            (Some(matrix(Dtype::I32, [1, 160], |_, _| 3)), "one of 3 groups"),
+        ] {
+            let folder = files.clone().with(leaf, tensor).write();
+            let error = WeightFiles::open(folder.path()).unwrap().read(&name).unwrap_err();
+            assert!(error.to_string().contains(why), "{error}");
+        }
+    }
+}
+
+#[test]
+fn the_factors_of_a_scaled_activation_divide_the_next_layer() {
+    const NEXT: &str = "model.layers.0.mlp.dense_4h_to_h";
+    let mut files = Files::new("awq", false);
+    (files.config["model_type"], files.config["layer_norm_eps"]) = ("gpt_neox".into(), 1e-5.into());
+    let predicted = fleetune_spec::ModelSpec::from_hf_config(&files.config.to_string()).unwrap();
+    files.tensors.clear();
+    for module in predicted.modules() {
+        if module.role == ModuleRole::Linear {
+            files.pack(&module.name, "awq", [module.shape[0], module.shape[1]]);
+        }
+        let others = module.tensors().skip(usize::from(module.role == ModuleRole::Linear));
+        files.tensors.extend(others.map(|(name, shape)| (name, floats(&shape, 1.0))));
+    }
+    let undivided = files.load(NEXT).unwrap();
+    assert!(undivided.as_dense().is_none());
+
+    let divisor = |input: usize| 0.25 + input as f32;
+    let (dtype, _, bytes) = matrix(Dtype::F32, [1, 160], |_, input| divisor(input).to_bits());
+    files.tensors.insert("model.layers.0.mlp.act.scales".into(), (dtype, vec![160], bytes));
+    let (divided, undivided) = (files.load(NEXT).unwrap(), undivided.to_f32().unwrap());
+    let expected = view(&undivided).unwrap();
+    for (at, found) in view(divided.as_dense().unwrap()).unwrap().iter().enumerate() {
+        assert_eq!(*found, expected[at] / divisor(at % 160));
+    }
+    let folder = files.write();
+    assert_eq!(spec_of(folder.path()).unwrap(), predicted);
+
+    // An adapter without a fingerprint is one of PEFT.
+    let adapter = tempfile::tempdir().unwrap();
+    for (target, expected) in
+        [("dense", None), ("dense_4h_to_h", Some(OtherBase::ScaledActivation))]
+    {
+        let target_modules = TargetModules::Names(vec![target.into()]);
+        let config = AdapterConfig { r: 2, target_modules, ..AdapterConfig::default() };
+        disk::write(adapter.path(), &Adapter::initialize(&predicted, config, 1).unwrap()).unwrap();
+        let found = disk::load(adapter.path()).unwrap().other_base(folder.path(), &mut None);
+        assert_eq!(found.unwrap(), expected);
+    }
+}
+
+#[test]
 fn a_layer_that_the_configuration_does_not_exclude_may_be_floats_and_stays_so() {
     let mut files = Files::new("awq", false);
     files.tensors.retain(|name, _| !name.starts_with(DOWN));
@@ -364,9 +440,9 @@ fn a_damaged_tensor_is_read_or_blamed_on_the_files() {
 #[test]
 fn a_refused_folder_names_the_original_in_its_card() {
     let mut files = Files::new("gptq", true);
-    files.config["quantization_config"]["desc_act"] = true.into();
+    files.config["quantization_config"]["bits"] = 6.into();
     let folder = files.write();
     std::fs::write(folder.path().join("README.md"), "---\nbase_model: lab/whole\n---\n").unwrap();
     let error = spec_of(folder.path()).unwrap_err().to_string();
-    assert!(error.contains("desc_act` is true") && error.contains("names lab/whole as"), "{error}");
+    assert!(error.contains("bits` is 6") && error.contains("names lab/whole as"), "{error}");
 }

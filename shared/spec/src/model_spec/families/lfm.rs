@@ -1,4 +1,4 @@
-//! LFM2, LFM2.5 and LFM3.
+//! LFM2, LFM2.5 and LFM3, also as the text parts of LFM2-VL and LFM3-VL.
 
 use crate::model_spec::family::{Biases, Family, PartialRotary};
 use crate::model_spec::keys::Keys;
@@ -23,6 +23,7 @@ pub(super) const LFM2: Family = Family {
     model_type: "lfm2",
     gguf: "lfm2",
     class: "Lfm2ForCausalLM",
+    wrappers: &["lfm2_vl"],
     names: &Names {
         attention_output: "out_proj",
         qk_norms: ["q_layernorm", "k_layernorm"],
@@ -49,6 +50,7 @@ pub(super) const LFM2_MOE: Family = Family {
     model_type: "lfm2_moe",
     gguf: "lfm2moe",
     class: "Lfm2MoeForCausalLM",
+    wrappers: &[],
     defaults: r#"{"vocab_size": 65536, "max_position_embeddings": 128000, "norm_eps": 1e-5, "pad_token_id": 0,
         "conv_L_cache": 3, "num_dense_layers": 2, "num_experts": 32, "num_experts_per_tok": 4,
         "moe_intermediate_size": 1792, "use_expert_bias": true, "norm_topk_prob": true}"#,
@@ -60,6 +62,7 @@ pub(super) const LFM3: Family = Family {
     model_type: "lfm3",
     gguf: "lfm3",
     class: "Lfm3ForCausalLM",
+    wrappers: &["lfm3_vl"],
     names: &LFM3_NAMES,
     head_dim: Some(128),
     num_key_value_heads: Some(4),

@@ -116,18 +116,11 @@ fn query_growth(keys: Keys<'_>, spec: &mut ModelSpec) -> Result<(), ModelSpecErr
 
 fn unrotated_layers(keys: Keys<'_>, spec: &mut ModelSpec) -> Result<(), ModelSpecError> {
     const FLAGS: &str = "no_rope_layers";
-    let (every, layers) = (keys.count("no_rope_layer_interval")?, 0..spec.num_hidden_layers);
+    let (every, layers) = (keys.count("no_rope_layer_interval")?, spec.num_hidden_layers);
     // Despite its name, the list has a 1 for each block that rotates.
-    spec.features.attention.unrotated_layers = match keys.whole_numbers(FLAGS)? {
-        Some(flags) if flags.len() < layers.len() => {
-            return Err(keys.invalid(
-                FLAGS,
-                format!("has {} entries", flags.len()),
-                "one per block",
-            ));
-        }
-        Some(flags) => layers.filter(|layer| flags[*layer] == 0).collect(),
-        None => layers.filter(|layer| (layer + 1).is_multiple_of(every)).collect(),
-    };
+    let are_zero = keys.whole_numbers(FLAGS)?.map(|all| all.iter().map(|it| *it == 0).collect());
+    spec.features.attention.unrotated_layers = keys
+        .blocks_with(FLAGS, are_zero, layers)?
+        .unwrap_or_else(|| (0..layers).filter(|layer| (layer + 1).is_multiple_of(every)).collect());
     Ok(())
 }

@@ -1,11 +1,14 @@
 //! The supported families, a page for each publisher.
 
+mod apertus;
 mod gemma;
 mod gpt;
 mod gpt_oss;
 mod granite;
 mod lfm;
 mod llama;
+mod mellum;
+mod muse;
 mod nemotron;
 mod qwen;
 
@@ -25,6 +28,8 @@ const FAMILIES: &[Family] = &[
     qwen::QWEN2,
     qwen::QWEN3,
     llama::PHI3,
+    apertus::APERTUS,
+    apertus::APERTUS1P5,
     gemma::GEMMA,
     gemma::GEMMA2,
     gemma::GEMMA3,
@@ -40,7 +45,9 @@ const FAMILIES: &[Family] = &[
     lfm::LFM2,
     lfm::LFM2_MOE,
     lfm::LFM3,
+    mellum::MELLUM,
     llama::MINISTRAL3,
+    muse::GLIMMER,
     nemotron::NEMOTRON_H,
     llama::OLMO2,
     llama::OLMO3,

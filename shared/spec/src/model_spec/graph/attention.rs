@@ -36,11 +36,16 @@ impl Builder<'_> {
         let k_norm = norm(reused.is_none(), (k_name, "attn_k_norm"), kv_heads);
 
         let Projected { q, kv, gate } = self.project_heads(layer, x);
-        let q = q_norm.map_or(q, |norm| self.norm(norm, q));
+        let normed = |builder: &mut Self, norm, x| match norm {
+            Some(norm) => builder.norm(norm, x),
+            None if features.bare_qk_norm => builder.bare_norm(head_dim, x),
+            None => x,
+        };
+        let q = normed(self, q_norm, q);
         let growth = features.query_growth;
         let q = self.rotate(layer.rope.clone().map(|rope| Rope { growth, ..rope }), q);
         let own = kv.map(|[k, v]| {
-            let k = k_norm.map_or(k, |norm| self.norm(norm, k));
+            let k = normed(self, k_norm, k);
             let k = self.rotate(layer.rope.clone(), k);
             let v = if features.value_norm { self.bare_norm(head_dim, v) } else { v };
             self.graph.caches.push((kv_heads, head_dim));
@@ -99,14 +104,18 @@ impl Builder<'_> {
         };
         let names = [("k_proj", "attn_k"), ("v_proj", "attn_v")].into_iter().take(projected);
         modules.extend(names.map(|name| linear(name, kv, bias)));
-        if gate == Some(AttentionGate::PerHead) {
-            modules.push(linear(("g_proj", "attn_gate"), layer.heads, false));
-        }
+        modules.extend(match gate {
+            Some(AttentionGate::PerHead) => {
+                Some(linear(("g_proj", "attn_gate"), layer.heads, false))
+            }
+            Some(AttentionGate::PerElement) => Some(linear(("gate_proj", "attn_gate"), q, false)),
+            Some(AttentionGate::InQueries) | None => None,
+        });
         let outs = self.projections(&modules, x);
         let kv = (projected > 0).then(|| [outs[1], outs[projected]]);
         match gate {
             None => Projected { q: outs[0], kv, gate: None },
-            Some(AttentionGate::PerHead) => {
+            Some(AttentionGate::PerHead | AttentionGate::PerElement) => {
                 Projected { q: outs[0], kv, gate: outs.last().copied() }
             }
             Some(AttentionGate::InQueries) => {

@@ -39,7 +39,8 @@ impl Graph {
         let table = [spec.vocab_size, spec.hidden_size];
         builder.module(MODEL, ("embed_tokens", "token_embd"), ModuleRole::Embedding, &table, false);
         let per_layer = builder.per_layer_inputs();
-        let embedded = builder.add_positions(ValueId::INPUT);
+        let embedded = builder.norm_embedding(ValueId::INPUT);
+        let embedded = builder.add_positions(embedded);
         let mut x = builder.open_streams(embedded);
         for index in 0..spec.num_hidden_layers {
             x = builder.layers(&spec.block(index), per_layer.get(index).copied(), x);
@@ -56,11 +57,14 @@ impl Graph {
             builder.graph.blocks.push(block);
         }
         if spec.features.streams.is_none() && builder.gpt.is_none() {
-            let norm = builder.norm_module(MODEL, builder.names.final_norm, spec.hidden_size);
-            builder.graph.final_norm = Some(norm);
+            let unit_offset = spec.norm_unit_offset && !spec.features.plain_final_norm;
+            let (name, role) = (builder.names.final_norm, ModuleRole::Norm { unit_offset });
+            builder.graph.final_norm =
+                Some(builder.module(MODEL, name, role, &[spec.hidden_size], false));
         }
         let bias = builder.gpt.is_some_and(|it| it.head_bias);
-        builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &table, bias);
+        let head = [spec.head_rows(), spec.hidden_size];
+        builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &head, bias);
         builder.graph.values = builder.so_far().plan_lifetimes();
         builder.graph
     }
@@ -158,7 +162,8 @@ impl Builder<'_> {
         let mut output = layer(self, input);
         if let Some(norm) = after {
             let y = self.finish(output);
-            output = LayerOutput::Value(self.norm(norm, y));
+            let eps = self.spec.features.post_norm_eps.unwrap_or(self.spec.rms_norm_eps);
+            output = LayerOutput::Value(self.norm_groups(Some(norm), self.rows_of(norm), eps, y));
         }
         if let Some(factor) = self.spec.features.multipliers.residual.filter(|it| *it != 1.0) {
             let y = self.finish(output);

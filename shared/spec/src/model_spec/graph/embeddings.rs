@@ -10,6 +10,16 @@ use super::wiring::Wiring;
 use crate::model_spec::{ModuleRole, NGramHash};
 
 impl Builder<'_> {
+    /// Normalises the embeddings `x`, if the model does that.
+    pub(super) fn norm_embedding(&mut self, x: ValueId) -> ValueId {
+        if !self.spec.features.normed_embedding {
+            return x;
+        }
+        let normed = self.bare_norm(self.spec.hidden_size, x);
+        // The residual stream is f32.
+        self.scale(normed, 1.0)
+    }
+
     /// Adds the embedding of each token's position to `x`, if the model has a table of them.
     pub(super) fn add_positions(&mut self, x: ValueId) -> ValueId {
         if !self.gpt.is_some_and(|it| it.learned_positions) {

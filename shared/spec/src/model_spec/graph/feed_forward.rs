@@ -10,7 +10,7 @@
 use fleetune_basics::Gate;
 
 use super::builder::{BLOCK, Builder, Parent};
-use super::op::Op;
+use super::op::{Op, XieluOp};
 use super::tower_op::TowerFunction;
 use super::wiring::{LayerOutput, Wiring};
 use super::{Value, ValueId};
@@ -35,7 +35,7 @@ impl Builder<'_> {
         let (h, bias) = (self.spec.hidden_size, self.spec.mlp_bias);
         let [gate, up, gate_up, down] = self.names.mlp_linears;
         let inputs = match self.spec.features.mlp {
-            kind if kind == MlpKind::SquaredRelu || self.gpt.is_some() => {
+            kind if !kind.has_gate() || self.gpt.is_some() => {
                 vec![((up, gguf[1]), width)]
             }
             MlpKind::Gated if !self.spec.fused_projections => {
@@ -66,11 +66,22 @@ impl Builder<'_> {
             _ if self.gpt.is_some() => Op::Apply(TowerFunction::GeluTanh),
             MlpKind::Gated | MlpKind::FusedGated => Op::Gated(self.spec.hidden_act),
             MlpKind::SquaredRelu => Op::Gate(Gate::SquaredRelu),
+            MlpKind::Xielu => Op::Xielu(self.xielu_modules()),
             MlpKind::ClampedSwiglu { alpha, limit } => {
                 Op::Gate(Gate::ClampedSwiglu { alpha, limit })
             }
         };
         self.single(op, &inputs, self.value(inputs[0]))
+    }
+
+    fn xielu_modules(&mut self) -> XieluOp {
+        let parent = Parent::Block(self.names.mlp);
+        let mut number = |name, role| self.module(parent, (name, ""), role, &[1], false);
+        XieluOp {
+            alphas: ["act_fn.alpha_p", "act_fn.alpha_n"].map(|it| number(it, ModuleRole::Vector)),
+            beta: number("act_fn.beta", ModuleRole::Buffer),
+            eps: number("act_fn.eps", ModuleRole::Buffer),
+        }
     }
 
     /// Adds experts and their shared expert.

@@ -52,6 +52,8 @@ pub enum Op {
     Gated(Activation),
     /// A function of the first input, times the second if there is one.
     Gate(Gate),
+    /// xIELU of each element, in the dtype of the input.
+    Xielu(XieluOp),
     /// Rotates heads by this entry of [`Graph::ropes`](super::Graph::ropes), in place. No other node reads
     /// the input.
     Rotate(usize),
@@ -118,6 +120,17 @@ pub struct AttentionOp {
     pub cache: usize,
 }
 
+/// The modules of xIELU (arXiv 2411.13010). Each has one number.
+#[derive(Clone, Copy, Debug)]
+pub struct XieluOp {
+    /// The trainable parameters for positive inputs and for the others.
+    pub alphas: [ModuleId; 2],
+    /// Slope of the linear term.
+    pub beta: ModuleId,
+    /// Largest exponent.
+    pub eps: ModuleId,
+}
+
 impl Op {
     /// Returns the modules that it reads.
     #[must_use]
@@ -137,6 +150,7 @@ impl Op {
                 buffers.into_iter().flatten().chain(*sinks).collect()
             }
             Self::Route { bias, scales, .. } => bias.iter().chain(scales).copied().collect(),
+            Self::Xielu(XieluOp { alphas: [p, n], beta, eps }) => vec![*p, *n, *beta, *eps],
             Self::Apply(TowerFunction::Clamp(bounds)) => bounds.to_vec(),
             Self::Add
             | Self::Apply(_)
@@ -160,6 +174,7 @@ impl Op {
             Self::Norm { .. }
             | Self::LayerNorm { .. }
             | Self::Apply(_)
+            | Self::Xielu(_)
             | Self::Projections(_)
             | Self::Linear(_)
             | Self::ScaleColumns(_)
@@ -202,6 +217,7 @@ impl Op {
                     | Self::SumParts(_)
                     | Self::Gated(_)
                     | Self::Gate(_)
+                    | Self::Xielu(_)
                     | Self::Rotate(_)
                     | Self::Recur { kind: Recurrence::Convolution { .. }, .. }
             )

@@ -3,12 +3,13 @@
 use serde_json::Value;
 
 use super::module_names::ModuleNames;
-use super::{Int4Scheme, PackedConfig, PackedLayout, Scheme, group_size, require, texts};
+use super::{IntegerScheme, PackedConfig, PackedLayout, Scheme, group_size, require, texts};
 use crate::model_spec::ModelSpecError;
-use crate::model_spec::keys::Keys;
+use crate::model_spec::keys::{Keys, positive};
 
-/// Default group size of all four libraries.
-const GROUP: Option<usize> = Some(128);
+/// Defaults of all four libraries.
+const USUAL: IntegerScheme =
+    IntegerScheme { bits: 4, group: Some(128), symmetric: true, is_permuted: false };
 /// Keys that name the arrangement of the tensors, in different versions of the libraries.
 const FORMAT_KEYS: [&str; 2] = ["checkpoint_format", "format"];
 const DYNAMIC: &str = "dynamic";
@@ -20,7 +21,7 @@ pub(super) fn awq(keys: Keys<'_>) -> Result<PackedConfig, ModelSpecError> {
     }
     require(keys, "backend", only!("another than \"llm-awq\""), |value| value != "llm-awq")?;
     let symmetric = keys.flag("zero_point")? == Some(false);
-    read(keys, PackedLayout::Awq, Int4Scheme { group: GROUP, symmetric })
+    read(keys, PackedLayout::Awq, IntegerScheme { symmetric, ..USUAL })
 }
 
 pub(super) fn gptq(keys: Keys<'_>) -> Result<PackedConfig, ModelSpecError> {
@@ -34,7 +35,7 @@ pub(super) fn gptq(keys: Keys<'_>) -> Result<PackedConfig, ModelSpecError> {
         is_v2 |= keys.optional(key, only!("\"gptq\" or \"gptq_v2\""), read)? == Some(true);
     }
     require(keys, "is_marlin_format", only!("false"), |value| value == false)?;
-    let scheme = Int4Scheme { group: GROUP, symmetric: keys.flag("sym")? != Some(false) };
+    let scheme = IntegerScheme { symmetric: keys.flag("sym")? != Some(false), ..USUAL };
     read(keys, PackedLayout::Gptq { zeros_minus_one: !is_v2 }, scheme)
 }
 
@@ -42,16 +43,25 @@ pub(super) fn gptq(keys: Keys<'_>) -> Result<PackedConfig, ModelSpecError> {
 fn read(
     keys: Keys<'_>,
     layout: PackedLayout,
-    scheme: Int4Scheme,
+    scheme: IntegerScheme,
 ) -> Result<PackedConfig, ModelSpecError> {
     let is_int32 = |value: &Value| value == "int32" || value == "torch.int32";
     require(keys, "pack_dtype", only!("\"int32\""), is_int32)?;
     require(keys, "rotation", only!("null"), |_| false)?;
     let in_meta = keys.object.get("meta").is_some_and(|meta| meta["static_groups"] == true);
     let has_static_groups = in_meta || keys.is_set("static_groups")?;
-    let default = scheme_of(keys, scheme, has_static_groups)?;
-    let is_ordered = keys.is_set("desc_act")?;
-    let mut has_ordered_groups = is_ordered && default.group.is_some();
+    let (is_ordered, mut has_ordered_groups) = (keys.is_set("desc_act")?, false);
+    let mut scheme_of = |keys: Keys<'_>, usual: IntegerScheme| {
+        let scheme = with_sizes(keys, layout, usual)?;
+        // Without groups, the order of quantisation changes no input's scale.
+        let orders = keys.flag("desc_act")?.unwrap_or(is_ordered) && scheme.group.is_some();
+        has_ordered_groups |= orders;
+        Ok::<_, ModelSpecError>(IntegerScheme {
+            is_permuted: orders && !has_static_groups,
+            ..scheme
+        })
+    };
+    let default = scheme_of(keys, scheme)?;
     let (mut excluded, mut named) = (excluded_by_lists(keys)?, Vec::new());
     let dynamic = keys.nested(DYNAMIC, "quantization_config.dynamic.")?;
     for (pattern, overrides) in dynamic.into_iter().flat_map(|it| it.object) {
@@ -60,30 +70,36 @@ fn read(
         } else if let Value::Object(object) = overrides {
             let own = Keys { object, path: "quantization_config.dynamic.*." };
             let symmetric = own.flag("sym")?.unwrap_or(default.symmetric);
-            let scheme = scheme_of(own, Int4Scheme { symmetric, ..default }, has_static_groups)?;
-            has_ordered_groups |=
-                own.flag("desc_act")?.unwrap_or(is_ordered) && scheme.group.is_some();
+            let scheme = scheme_of(own, IntegerScheme { symmetric, ..default })?;
             let mut names = ModuleNames::default();
             names.add_pattern(keys, DYNAMIC, pattern.strip_prefix("+:").unwrap_or(pattern))?;
-            named.push((names, Scheme::Int4(scheme)));
+            named.push((names, Scheme::Integers(scheme)));
         }
     }
-    Ok(PackedConfig { layout, excluded, named, default: Scheme::Int4(default), has_ordered_groups })
+    Ok(PackedConfig {
+        layout,
+        excluded,
+        named,
+        default: Scheme::Integers(default),
+        has_ordered_groups,
+    })
 }
 
-/// Returns `scheme` with the group size of `keys`.
-fn scheme_of(
+/// Returns `scheme` with the bits and the group size of `keys`.
+fn with_sizes(
     keys: Keys<'_>,
-    scheme: Int4Scheme,
-    has_static_groups: bool,
-) -> Result<Int4Scheme, ModelSpecError> {
-    require(keys, "bits", only!("4"), |value| value == 4)?;
-    let group = group_size(keys, scheme.group)?;
-    // The order of quantisation then changes no input's group.
-    let may_reorder = has_static_groups || group.is_none();
-    let expected = only!("false or `static_groups`, since it permutes the groups");
-    require(keys, "desc_act", expected, |value| value == false || value == true && may_reorder)?;
-    Ok(Int4Scheme { group, ..scheme })
+    layout: PackedLayout,
+    scheme: IntegerScheme,
+) -> Result<IntegerScheme, ModelSpecError> {
+    // GPTQModel stores 5 to 7 bits in another layout.
+    let (known, expected): (&[usize], _) = match layout {
+        PackedLayout::Awq => (&[4], only!("4")),
+        _ => (&[2, 3, 4, 8], only!("2, 3, 4 or 8")),
+    };
+    let bits =
+        keys.optional("bits", expected, |value| positive(value).filter(|it| known.contains(it)))?;
+    let (bits, group) = (bits.unwrap_or(scheme.bits), group_size(keys, scheme.group)?);
+    Ok(IntegerScheme { bits, group, ..scheme })
 }
 
 /// Returns the modules that `modules_to_not_convert` has, or `modules_in_block_to_quantize` lacks.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Int4Scheme;
+use super::{IntegerScheme, PackedLayout};
 use crate::model_spec::{ModelSpec, ModuleSpec, StoredWeights};
 
 /// Weights in a block of either [`BlockFormat`].
@@ -24,10 +24,19 @@ pub enum BlockFormat {
 }
 
 impl BlockFormat {
-    /// Returns the smallest format for `scheme`.
+    /// Returns the smallest format for a weight `[out, in]`; `None` if only floats can hold it.
     #[must_use]
-    pub fn of(scheme: Int4Scheme) -> Self {
-        if scheme.symmetric { Self::Q4_0 } else { Self::Q4_1 }
+    pub fn of(
+        scheme: IntegerScheme,
+        layout: PackedLayout,
+        [rows, width]: [usize; 2],
+    ) -> Option<Self> {
+        // AWQ and GPTQ pack the zero points of eight outputs into a word.
+        let has_rows = layout == PackedLayout::CompressedTensors || rows.is_multiple_of(8);
+        let fills_blocks =
+            scheme.group.into_iter().chain([width]).all(|it| it.is_multiple_of(BLOCK_WEIGHTS));
+        (scheme.bits == 4 && !scheme.is_permuted && has_rows && fills_blocks)
+            .then_some(if scheme.symmetric { Self::Q4_0 } else { Self::Q4_1 })
     }
 
     fn block_bytes(self) -> u64 {

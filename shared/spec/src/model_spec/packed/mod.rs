@@ -1,5 +1,5 @@
-//! Settings of the checkpoints of AWQ, GPTQ and compressed-tensors, whose 4-bit integers the engine
-//! repacks into ggml's blocks.
+//! Settings of the checkpoints of AWQ, GPTQ and compressed-tensors. The engine repacks their integers into
+//! ggml's blocks where those can hold them, and loads all others as floats.
 //!
 //! ```text
 //!   quantization_config ─▶ PackedConfig ─┬─▶ the engine's reader of the files
@@ -22,11 +22,15 @@ mod tests;
 
 use serde_json::Value;
 
-use self::blocks::{BLOCK_WEIGHTS, BlockFormat, with_blocks};
+use self::blocks::{BlockFormat, with_blocks};
 use self::module_names::ModuleNames;
+use super::families::config_type;
 use super::keys::{Keys, positive};
 use super::text_config::TextConfig;
 use super::{ModelSpec, ModelSpecError, ModuleRole, ModuleSpec};
+
+/// The layer of GPT-NeoX whose input AutoAWQ divides by the tensor `act.scales` beside it.
+pub const AFTER_SCALED_ACTIVATION: &str = "dense_4h_to_h";
 
 /// Library whose names and shapes the tensors have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,25 +42,35 @@ pub enum PackedLayout {
         /// Whether zero points are stored minus one, as they are except in `gptq_v2`.
         zeros_minus_one: bool,
     },
-    /// compressed-tensors' layouts `pack-quantized` and `float-quantized`.
+    /// compressed-tensors' layouts `pack-quantized`, `int-quantized` and `float-quantized`.
     CompressedTensors,
 }
 
-/// Quantisation of a weight to 4-bit integers.
+/// Quantisation of a weight to integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Int4Scheme {
-    /// Inputs that share a scale, a multiple of 32; `None` for all.
+pub struct IntegerScheme {
+    /// Bits that a code takes in the file, from 1 to 8.
+    pub bits: usize,
+    /// Inputs that share a scale; `None` for all.
     pub group: Option<usize>,
-    /// Whether all zero points are 8.
+    /// Whether all zero points are in the middle of the codes, such as 8 for 4 bits.
     pub symmetric: bool,
+    /// Whether a tensor gives each input its group, so that groups need not be consecutive.
+    pub is_permuted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scheme {
     Floats,
-    Int4(Int4Scheme),
+    Integers(IntegerScheme),
     /// FP8, with the rows and the width of its blocks unless a scale serves a row or a tensor.
     Fp8(Option<[usize; 2]>),
+}
+
+impl Scheme {
+    fn integers(self) -> Option<IntegerScheme> {
+        if let Self::Integers(scheme) = self { Some(scheme) } else { None }
+    }
 }
 
 /// A `quantization_config` of AWQ, GPTQ or compressed-tensors.
@@ -70,7 +84,7 @@ pub struct PackedConfig {
     named: Vec<(ModuleNames, Scheme)>,
     /// Scheme of all other linear layers.
     default: Scheme,
-    /// Whether a layer with groups has `desc_act`. Its groups are then static.
+    /// Whether a layer with groups has GPTQ's `desc_act`, with or without `static_groups`.
     pub(crate) has_ordered_groups: bool,
 }
 
@@ -78,7 +92,7 @@ impl PackedConfig {
     /// Reads the text of a `config.json`; `None` if its weights have another format.
     ///
     /// # Errors
-    /// [`ModelSpecError::Key`] for the setting by which the weights cannot be repacked.
+    /// [`ModelSpecError::Key`] for the setting by which the weights cannot be read.
     pub fn from_hf_config(text: &str) -> Result<Option<Self>, ModelSpecError> {
         Self::read(TextConfig::read(text)?.keys())
     }
@@ -94,27 +108,39 @@ impl PackedConfig {
         }
     }
 
-    /// Returns the scheme of a module that the files have in 4 bits; `None` if no module has such a scheme.
+    /// Returns the scheme of a module that the files have in integers; `None` if no module has such a scheme.
     ///
     /// # Errors
     /// If a regular expression takes too long.
-    pub fn int4_scheme(&self, module: &str) -> Result<Option<Int4Scheme>, ModelSpecError> {
-        self.likeliest(module, |it| if let Scheme::Int4(scheme) = it { Some(scheme) } else { None })
+    pub fn integer_scheme(&self, module: &str) -> Result<Option<IntegerScheme>, ModelSpecError> {
+        self.likeliest(module, Scheme::integers)
     }
 
     /// Returns the rows and the width of the blocks of a module that the files have in FP8, if it has blocks.
     ///
     /// # Errors
-    /// As [`Self::int4_scheme`].
+    /// As [`Self::integer_scheme`].
     pub fn fp8_block(&self, module: &str) -> Result<Option<[usize; 2]>, ModelSpecError> {
         let block = |it| if let Scheme::Fp8(block) = it { Some(block) } else { None };
         Ok(self.likeliest(module, block)?.flatten())
     }
 
-    /// Returns whether some layers have 4-bit integers with zero points of their own.
-    pub(crate) fn is_asymmetric(&self) -> bool {
-        let mut schemes = self.named.iter().map(|it| it.1).chain([self.default]);
-        schemes.any(|it| matches!(it, Scheme::Int4(Int4Scheme { symmetric: false, .. })))
+    /// Returns whether some layers have integers, in any number of bits.
+    #[must_use]
+    pub fn has_integers(&self) -> bool {
+        self.has_scheme(|_| true)
+    }
+
+    /// Returns whether some layers have integers in a scheme that `accepts` takes.
+    pub(crate) fn has_scheme(&self, accepts: impl Fn(IntegerScheme) -> bool) -> bool {
+        let schemes = self.named.iter().map(|it| it.1).chain([self.default]);
+        schemes.filter_map(Scheme::integers).any(accepts)
+    }
+
+    /// Returns whether AutoAWQ divides the inputs of each [`AFTER_SCALED_ACTIVATION`] of `model` by stored
+    /// factors.
+    pub(crate) fn scales_activations(&self, model: &ModelSpec) -> bool {
+        self.layout == PackedLayout::Awq && config_type(model) == "gpt_neox"
     }
 
     /// Returns the scheme of `module` if `select` accepts it, and else the first accepted scheme. Files may
@@ -152,25 +178,21 @@ impl PackedConfig {
         module: &ModuleSpec,
     ) -> Result<Option<BlockFormat>, ModelSpecError> {
         let spellings = spellings_of(model, module, self.layout);
-        let Scheme::Int4(scheme) = self.scheme_named(&spellings)? else { return Ok(None) };
-        // AWQ and GPTQ pack the zero points of eight outputs into a word, and skip other layers.
-        let has_rows =
-            self.layout == PackedLayout::CompressedTensors || module.shape[0].is_multiple_of(8);
-        if !has_rows
-            || !module.shape[1].is_multiple_of(BLOCK_WEIGHTS)
-            || self.excluded.has_any(&spellings)?
-        {
+        let Scheme::Integers(scheme) = self.scheme_named(&spellings)? else { return Ok(None) };
+        if self.excluded.has_any(&spellings)? {
             return Ok(None);
         }
         if matches!(module.role, ModuleRole::Experts(_)) && model.transposes_experts() {
             return Err(ModelSpecError::Key {
                 place: super::CONFIG,
                 key: "quantization_config.quant_method".into(),
-                found: format!("gives the experts of {} 4-bit integers", model.model_type),
+                found: format!("gives the experts of {} integers", model.model_type),
                 expected: only!("\"mxfp4\""),
             });
         }
-        Ok(Some(BlockFormat::of(scheme)))
+        let is_divided = self.scales_activations(model) && module.leaf == AFTER_SCALED_ACTIVATION;
+        let dims = [module.shape[0], module.shape[1]];
+        Ok(BlockFormat::of(scheme, self.layout, dims).filter(|_| !is_divided))
     }
 }
 
@@ -216,10 +238,12 @@ fn require(
 /// Reads `group_size`, in which −1 stands for all inputs; `default` if the key is absent.
 fn group_size(keys: Keys<'_>, default: Option<usize>) -> Result<Option<usize>, ModelSpecError> {
     let read = |value: &Value| match positive(value) {
-        Some(size) => size.is_multiple_of(BLOCK_WEIGHTS).then_some(Some(size)),
+        Some(size) => Some(Some(size)),
         None => (value == -1).then_some(None),
     };
-    Ok(keys.optional("group_size", only!("a multiple of 32, or -1"), read)?.unwrap_or(default))
+    Ok(keys
+        .optional("group_size", only!("a positive whole number, or -1"), read)?
+        .unwrap_or(default))
 }
 
 /// Reads a list of names, which may be absent.

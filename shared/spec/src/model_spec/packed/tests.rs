@@ -113,26 +113,25 @@ fn a_multimodal_model_has_both_spellings_of_its_layers() {
 }
 
 #[test]
-fn what_cannot_be_repacked_is_refused_by_its_setting() {
+fn what_cannot_be_read_is_refused_by_its_setting() {
     let of_weights = |weights| compressed(weights, json!({}));
     let online = json!({"config_groups": {"v": {"apply": [{"location": "input"}]}}});
     for (keys, setting) in [
-        (gptq(json!({"bits": 8})), "bits` is 8"),
-        (gptq(json!({"desc_act": true})), "desc_act` is true"),
-        (gptq(json!({"group_size": 16})), "group_size` is 16"),
+        (gptq(json!({"bits": 6})), "bits` is 6"),
+        (awq(json!({"bits": 8})), "bits` is 8"),
+        (gptq(json!({"group_size": 0})), "group_size` is 0"),
         (gptq(json!({"checkpoint_format": "marlin"})), "checkpoint_format` is \"marlin\""),
         (gptq(json!({"is_marlin_format": true})), "is_marlin_format` is true"),
         (gptq(json!({"pack_dtype": "int16"})), "pack_dtype` is \"int16\""),
         (gptq(json!({"rotation": "hadamard"})), "rotation` is \"hadamard\""),
-        (gptq(json!({"dynamic": {".*down_proj": {"bits": 8}}})), "dynamic.*.bits` is 8"),
+        (gptq(json!({"dynamic": {".*down_proj": {"bits": 5}}})), "dynamic.*.bits` is 5"),
         (awq(json!({"version": "gemv"})), "version` is \"gemv\""),
         (awq(json!({"backend": "llm-awq"})), "backend` is \"llm-awq\""),
-        (of_weights(json!({"num_bits": 8})), "weights.num_bits` is 8"),
+        (of_weights(json!({"num_bits": 16})), "weights.num_bits` is 16"),
         (of_weights(json!({"type": "float", "group_size": 16})), "weights.num_bits` is 4"),
-        (of_weights(json!({"actorder": "group"})), "weights.actorder` is \"group\""),
-        (of_weights(json!({"actorder": true})), "weights.actorder` is true"),
+        (of_weights(json!({"actorder": "other"})), "weights.actorder` is \"other\""),
         (of_weights(json!({"strategy": "tensor"})), "weights.strategy` is \"tensor\""),
-        (compressed(json!({}), json!({"format": "int-quantized"})), "format` is \"int-quantized\""),
+        (compressed(json!({}), json!({"format": "marlin-24"})), "format` is \"marlin-24\""),
         (compressed(json!({}), json!({"transform_config": online})), "transform_config` is"),
         (compressed(json!({}), json!({"sparsity_config": {"format": "x"}})), "sparsity_config` is"),
     ] {
@@ -144,6 +143,41 @@ fn what_cannot_be_repacked_is_refused_by_its_setting() {
 }
 
 #[test]
+fn integers_that_no_block_holds_count_as_floats() {
+    let of_weights = |weights| compressed(weights, json!({}));
+    for keys in [
+        gptq(json!({"bits": 8})),
+        gptq(json!({"bits": 3})),
+        gptq(json!({"desc_act": true})),
+        awq(json!({"group_size": 16})),
+        of_weights(json!({"num_bits": 8})),
+        of_weights(json!({"actorder": "group"})),
+        compressed(json!({}), json!({"format": "int-quantized"})),
+    ] {
+        let model = model(&keys).unwrap();
+        assert!(model.stored.is_none() && is_packed_checkpoint(&model), "{keys}");
+    }
+    let mixed = model(&gptq(json!({"dynamic": {".*attn.*": {"bits": 8}}}))).unwrap();
+    assert_eq!(bits(&mixed), "0 0 0 0 4.5 4.5 0 0 0 0 4.5 4.5");
+}
+
+#[test]
+fn overlapping_groups_have_the_order_of_compressed_tensors() {
+    let group = |target: &str, size: usize| json!({"targets": [target], "weights": {"num_bits": 4, "group_size": size}});
+    let groups = json!({
+        "a": group("re:model.*", 32), "b": group("Linear", 64), "c": group("re:.*_proj$", 96),
+        "d": group("model.q_proj", 128), "e": group("model.q_proj", 160),
+    });
+    let keys = compressed(json!({}), json!({"config_groups": groups}));
+    let config = PackedConfig::from_hf_config(&config(&keys, false)).unwrap().unwrap();
+    let size = |name| config.integer_scheme(name).unwrap().unwrap().group.unwrap();
+    assert_eq!(
+        ["model.q_proj", "model.k_proj", "model.w1", "lm_head"].map(size),
+        [160, 96, 32, 64]
+    );
+}
+
+#[test]
 fn fp8_counts_as_floats_and_has_its_blocks() {
     let weights =
         json!({"type": "float", "num_bits": 8, "strategy": "block", "block_structure": [16, 32]});
@@ -152,7 +186,7 @@ fn fp8_counts_as_floats_and_has_its_blocks() {
     assert!(model.stored.is_none() && is_packed_checkpoint(&model));
     assert!(!is_packed_checkpoint(&dequantized_model(model)));
     let config = PackedConfig::from_hf_config(&config(&keys, false)).unwrap().unwrap();
-    assert_eq!((config.fp8_block("a"), config.int4_scheme("a")), (Ok(Some([16, 32])), Ok(None)));
+    assert_eq!((config.fp8_block("a"), config.integer_scheme("a")), (Ok(Some([16, 32])), Ok(None)));
 }
 
 #[test]
