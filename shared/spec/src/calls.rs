@@ -120,13 +120,22 @@ pub fn first_accepted_calls(cell: &Value) -> Option<Vec<Value>> {
 
 fn first_accepted(value: &Value) -> Value {
     let first = |(key, all): (&String, &Value)| {
-        Some((key.clone(), first_accepted(all.as_array()?.iter().find(|it| **it != "")?)))
+        let all = accepted_values(all);
+        // An argument that may be left out is not learned as null.
+        let is_optional = all.iter().any(|it| *it == "");
+        let value = all.iter().find(|it| **it != "" && !(is_optional && it.is_null()))?;
+        Some((key.clone(), first_accepted(value)))
     };
     match (value, alternatives_of(value)) {
         (_, Some(fields)) => fields.iter().filter_map(first).collect::<Fields>().into(),
         (Value::Array(items), _) => items.iter().map(first_accepted).collect(),
         _ => value.clone(),
     }
+}
+
+/// Returns the values in the list of an argument. Some rows write `[]` for the one value `[]`.
+fn accepted_values(list: &Value) -> &[Value] {
+    list.as_array().filter(|all| !all.is_empty()).map_or(std::slice::from_ref(list), Vec::as_slice)
 }
 
 /// Returns the value of a cell, which a table holds as text.
@@ -222,7 +231,7 @@ fn is_accepted(made: &Value, accepted: &Value, schema: &Value) -> bool {
     match (made, accepted, alternatives_of(accepted)) {
         (Value::Object(made), _, Some(fields)) => {
             let is_made = |(key, all): (&String, &Value)| {
-                let mut all = all.as_array().into_iter().flatten();
+                let mut all = accepted_values(all).iter();
                 match made.get(key) {
                     Some(made) => all.any(|it| is_accepted(made, it, &schema["properties"][key])),
                     None => all.any(|it| *it == ""),
@@ -318,6 +327,14 @@ mod tests {
             assert_eq!(expected.are_made(&calls(&made), ""), is_right, "{made:?}");
         }
         assert_eq!(ExpectedCalls::of(&columns[GROUND_TRUTH], &columns), Some(expected));
+    }
+
+    #[test]
+    fn what_bfcl_teaches_has_no_optional_null_and_is_right() {
+        let truth = json!([{"f": {"a": ["", null], "b": [null], "c": []}}]);
+        let taught = first_accepted_calls(&truth).unwrap();
+        assert_eq!(taught[0]["arguments"], json!({"b": null, "c": []}));
+        assert!(ExpectedCalls::of(&truth, &Fields::new()).unwrap().are_made(&taught, ""));
     }
 
     #[test]

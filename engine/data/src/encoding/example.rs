@@ -22,6 +22,8 @@ pub(super) static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
     recipe.expect("a recipe needs only these two keys").data
 });
 
+const EMPTY_ANSWER: &str = "an empty answer";
+
 /// A row of training data. Of a pair, it is the chosen completion.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Example {
@@ -45,7 +47,7 @@ impl Example {
             Some(Kind::Unended) => Err("an answer that was cut off"),
             Some(Kind::Tie) => Err("equal completions"),
             Some(Kind::Labelled(false)) => Err("an undesirable completion"),
-            _ => line.map(|mut line| line.samples.remove(0)).ok_or("an empty answer"),
+            _ => line.map(|mut line| line.samples.remove(0)).ok_or(EMPTY_ANSWER),
         };
         Self {
             sample: sample.map(Box::new),
@@ -93,6 +95,12 @@ impl Example {
     #[must_use]
     pub fn left_out(&self) -> Option<&'static str> {
         self.sample.as_ref().err().copied()
+    }
+
+    /// Returns whether the row is left out because its answer has nothing to learn.
+    #[must_use]
+    pub fn has_empty_answer(&self) -> bool {
+        self.left_out() == Some(EMPTY_ANSWER)
     }
 
     /// Returns the length of the row as JSON.
@@ -176,7 +184,7 @@ impl TextEncoder {
         let mut whole = encoder.encode_sample(*sample)?;
         let turns = chat.map(|it| it.earlier_turns(&mut whole, &encoder)).transpose()?;
         let mut row = whole.row;
-        let last = spec.vocab_size as i64 - 1;
+        let last = spec.head_rows() as i64 - 1;
         let ids = row.input_ids.iter().map(|id| i64::from(*id));
         if let Some(id) = ids.chain(row.labels.iter().copied()).find(|id| *id > last) {
             let why = format!("the row has the token id {id}, expected 0 to {last}");

@@ -541,6 +541,20 @@ fn a_system_prompt_loses_only_its_list_and_its_notation() {
 }
 
 #[test]
+fn the_schema_and_the_example_of_a_call_leave_a_system_prompt_without_a_trace() {
+    let system = format!(
+        "Be brief. You are provided with function signatures within <tools> </tools> XML tags. Guess nothing.\n\
+         <tools>{}</tools>\nFor each function call return a JSON object, with the following pydantic model json \
+         schema for each:\n{{'title': 'FunctionCall'}}\nExample:\n<tool_call>\n{{'name': <function-name>}}\n</tool_call>",
+        tools()
+    );
+    let turns = [from("system", &system), from("human", "Go."), from("gpt", "No.")];
+    let bench = bench(&FamilyTemplate::named("qwen3"));
+    let (text, _) = encode(&bench, &json!({"conversations": turns}), "").unwrap();
+    assert!(text.contains("system\nBe brief. Guess nothing.\n\n# Tools"), "{text}");
+}
+
+#[test]
 fn a_list_in_tags_stays_beside_another_notation_and_if_it_has_no_functions() {
     let bench = bench(&FamilyTemplate::named("qwen3"));
     for system in [

@@ -94,6 +94,20 @@ fn a_row_with_tools_and_no_call_expects_that_none_is_made() {
 }
 
 #[test]
+fn an_empty_list_of_calls_expects_that_none_is_made() {
+    let row =
+        |answers: &str| json!({"query": "Brest?", "answers": answers, "tools": [{"name": "tide"}]});
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("rows.jsonl");
+    let rows = [row(r#"[{"name": "tide", "arguments": {}}]"#), row("[]")];
+    std::fs::write(&path, format!("{}\n{}\n", rows[0], rows[1])).unwrap();
+    let set = TaskSet::preview(&path, &Prompting::default(), &EvalOptions::default()).unwrap();
+    let facts = |it: &Item| [it.is_judged(), it.has_loss(), it.only_declines()];
+    let found = Vec::from_iter(set.items().unwrap().iter().map(facts));
+    assert_eq!(found, [[true, true, false], [true, false, true]]);
+}
+
+#[test]
 fn a_call_that_stays_text_is_never_taken_for_declining() {
     let said = |role, text| json!({"role": role, "content": text});
     let tagged =

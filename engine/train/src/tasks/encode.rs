@@ -145,7 +145,7 @@ impl Encoded {
 
     /// Returns whether the token limit cuts off its expected answer.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.tokens_needed.is_some() && self.raised_limit.is_none()
+        self.tokens_needed.is_some() && self.raised_limit.is_none() && !self.item.only_declines()
     }
 
     /// Returns whether its right choice has other tokens than the prompt and the bare choice, which

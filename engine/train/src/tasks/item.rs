@@ -233,9 +233,17 @@ impl Item {
         {
             item.calls = ExpectedCalls::of(message, &item.columns);
         }
+        let offers_tools = matches!(&item.question, Some(Question::Chat(it)) if it.has_tools());
+        let may_decline = offers_tools && calling_turns.is_empty() && reader.compares_calls();
+        let is_empty = matches!(&item.texts, Some(Texts::Example(it)) if it.has_empty_answer());
+        if may_decline && is_empty && !is_graded {
+            // xLAM's `answers: []` has no reply to learn, but says that no tool fits.
+            item.expected = Some(Expected::Message(json!({"content": ""})));
+            (item.texts, item.calls) = (None, Some(ExpectedCalls::default()));
+            item.is_training_row = true;
+        }
         if item.is_training_row {
-            let offers_tools = matches!(&item.question, Some(Question::Chat(it)) if it.has_tools());
-            item.may_decline = offers_tools && calling_turns.is_empty() && reader.compares_calls();
+            item.may_decline = may_decline;
             item.spells_calls = reader.compares_calls()
                 && item.taught_text.as_deref().is_some_and(looks_like_calls);
             item.calling_turns = calling_turns;
@@ -396,6 +404,11 @@ impl Item {
             (_, Some(Expected::Message(it))) if it["tool_calls"].get(0).is_some() => None,
             _ => self.question.as_ref().map(PromptId::of_exact),
         }
+    }
+
+    /// Returns whether any reply without a call is right, so that the length of its expected answer does not matter.
+    pub(super) fn only_declines(&self) -> bool {
+        !self.is_scored && self.calls == Some(ExpectedCalls::default())
     }
 
     /// Returns whether its answer counts for `exact_match`.

@@ -15,13 +15,15 @@ const LIST: [&str; 2] = ["<tools>", "</tools>"];
 const TOOLACE_LIST: &str = "Here is a list of functions in JSON format that you can invoke";
 const GLAIVE_LIST: &str = " with access to the following functions. Use them if required -";
 /// Words before the schema of all calls, in some rows of Hermes.
-const CALL_SCHEMA: &str =
-    "Use the following pydantic model json schema for each tool call you will make:";
+const CALL_SCHEMAS: [&str; 2] = [
+    "Use the following pydantic model json schema for each tool call you will make:",
+    "For each function call return a JSON object, with the following pydantic model json schema for each:",
+];
 
 /// The published sentences that introduce the list or prescribe the tags, and the pattern of a call after them.
 static ABOUT_TAGS: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(&[
-        r#"<tool_call>(?:\s|\\n)*\{[^\n]*?(?:<args-|<function-name>|tool_call\}|"function name")[^\n]*?\s*</tool_call>"#,
+    sentences(&[
+        r#"(?:Example:(?:\s|\\n)*)?<tool_call>(?:\s|\\n)*\{[^\n]*?(?:<args-|<function-name>|tool_call\}|"function name")[^\n]*?\s*</tool_call>"#,
         r"(?:You are provided with function signatures|For each function call,? return)[^.:\n]*[.:]?",
         r"(?:Each function call|Function calls) should be enclosed within <tool_call>[^.:\n]*[.:]?",
         r"After calling & executing the functions, you will be provided[^.:\n]*[.:]?",
@@ -44,6 +46,11 @@ static GAPS: LazyLock<Regex> = LazyLock::new(|| pattern(&[r"[ ]*\n(?:[ ]*\n)+"])
 
 fn pattern(alternatives: &[&str]) -> Regex {
     Regex::new(&alternatives.join("|")).expect("the pattern is valid")
+}
+
+/// Returns the pattern of any of `sentences`, with the space after it.
+fn sentences(sentences: &[&str]) -> Regex {
+    pattern(&[&format!("(?:{}) ?", sentences.join("|"))])
 }
 
 /// A system prompt in its parts.
@@ -79,7 +86,7 @@ fn of_hermes(system: &str, has_tools: bool) -> Option<Description> {
     if has_other_notation || !has_tools && !schemas.iter().all(|it| name_of(it).is_string()) {
         return None;
     }
-    let after = match after.split_once(CALL_SCHEMA) {
+    let after = match CALL_SCHEMAS.iter().find_map(|words| after.split_once(words)) {
         Some((first, schema)) => [first, split_literal(schema).map_or(schema, |it| it.1)].concat(),
         None => after.to_owned(),
     };
