@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::{DType, Device, Tensor};
+use fleetune_spec::ModelSpec;
 
 use crate::adapter::set::AdapterSet;
 use crate::adapter::tower::TowerAdapter;
@@ -27,7 +28,7 @@ pub struct ResidentAdapter {
     /// Weight of a reward model's score, on the host.
     pub(crate) score: Option<Vec<f32>>,
     vocab_size: usize,
-    head_rows: Option<usize>,
+    head_rows: usize,
 }
 
 impl ResidentAdapter {
@@ -64,6 +65,7 @@ impl ResidentAdapter {
         if reduced && !std::ptr::eq(set, &model.parameters.adapter) {
             return Err(EngineError::internal("the base was changed for its attached adapter"));
         }
+        let vocab_size = Weights { base, adapter: Some(set) }.vocab_size();
         Ok(Self {
             id: CREATED.fetch_add(1, Ordering::Relaxed),
             terms: Terms::of(model.ops.as_ref(), base, set)?,
@@ -75,8 +77,8 @@ impl ResidentAdapter {
                 .as_ref()
                 .map(|it| on_host(&it.value))
                 .transpose()?,
-            vocab_size: Weights { base, adapter: Some(set) }.vocab_size(),
-            head_rows: model.spec().features.head_rows,
+            vocab_size,
+            head_rows: ModelSpec { vocab_size, ..model.spec().clone() }.head_rows(),
         })
     }
 
@@ -136,7 +138,7 @@ impl ResidentAdapter {
     /// Returns [`ModelSpec::head_rows`] with this adapter.
     #[must_use]
     pub fn head_rows(&self) -> usize {
-        self.head_rows.unwrap_or(self.vocab_size)
+        self.head_rows
     }
 }
 

@@ -113,7 +113,7 @@ fn from_disk(folder: &Path, base: &LintBase) -> Result<AdapterCard, Failure> {
     let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
     let loaded = fleetune_model::adapter::load(folder);
     let checked = loaded.and_then(|adapter| {
-        adapter.vocabulary()?;
+        adapter.table_rows()?;
         let layers = adapter.towers().layers(adapter.config())?;
         let lints =
             lints_of(adapter.config(), base, layers.keys().any(|module| names_vision(module)));

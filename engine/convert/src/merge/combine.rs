@@ -394,17 +394,19 @@ fn require_plain_lora(adapter: &Adapter, index: usize) -> Result<()> {
 /// Returns the embedding and head of the base, which adapters include if their vocabulary was
 /// resized. Fails if the adapters have different vocabularies.
 fn tables_of(adapters: &[Adapter]) -> Result<BTreeMap<String, Tensor>> {
-    let mut first = None;
+    let mut firsts = [None; 2];
     for (index, adapter) in adapters.iter().enumerate() {
-        let Some(rows) = adapter.vocabulary()? else { continue };
-        let (expected, at) = *first.get_or_insert((rows, index));
-        if rows != expected {
-            return Err(EngineError::input(format!(
-                "combining adapters: number {} was trained with a vocabulary of {expected} tokens, number {} with \
-                 {rows}; combine adapters of one vocabulary",
-                at + 1,
-                index + 1
-            )));
+        for (first, rows) in firsts.iter_mut().zip(adapter.table_rows()?) {
+            let Some(rows) = rows else { continue };
+            let (expected, at) = *first.get_or_insert((rows, index));
+            if rows != expected {
+                return Err(EngineError::input(format!(
+                    "combining adapters: number {} was trained with a vocabulary of {expected} tokens, number {} \
+                     with {rows}; combine adapters of one vocabulary",
+                    at + 1,
+                    index + 1
+                )));
+            }
         }
     }
     let tables = adapters.iter().map(Adapter::tables).find(|tables| !tables.is_empty());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fleetune_convert::merge::{ModelMergeOrder, merge, merge_models};
 use fleetune_convert::vocabulary::{SpareRows, add_tokens};
@@ -41,7 +41,11 @@ fn tensors(folder: &Path) -> BTreeMap<String, (Vec<usize>, Vec<u8>)> {
 
 /// Merges the adapter of `family` into `base`, and returns the largest difference of a logit.
 fn merged(base: &Path, family: &str, onto: MergeOnto) -> (TempDir, f64) {
-    let (out, adapter) = (tempdir().unwrap(), fixture(&format!("families/{family}/adapter")));
+    merged_with(base, fixture(&format!("families/{family}/adapter")), onto)
+}
+
+fn merged_with(base: &Path, adapter: PathBuf, onto: MergeOnto) -> (TempDir, f64) {
+    let out = tempdir().unwrap();
     let order =
         MergeOrder { model: base.into(), adapter, out: out.path().into(), onto, other_base: false };
     let difference = merge(&order, &mut SilentObserver).unwrap().merge_logit_difference;
@@ -81,6 +85,19 @@ fn transposed_and_fused_layers_are_merged() {
 }
 
 #[test]
+fn scalars_short_heads_and_unused_towers_survive_a_merge() {
+    for family in ["apertus", "apertus1p5", "lfm2_vl", "lfm3_vl", "mellum", "muse_glimmer"] {
+        let (base, adapter) = (model(family), fixture(&format!("families/{family}/lora.init")));
+        let (out, difference) = merged_with(base.path(), adapter, MergeOnto::AsStored);
+        assert!(difference < 2e-4, "{family}: {difference}");
+        let shapes = |folder: &Path| {
+            Vec::from_iter(tensors(folder).into_iter().map(|(name, it)| (name, it.0)))
+        };
+        assert_eq!(shapes(out.path()), shapes(base.path()), "{family}");
+    }
+}
+
+#[test]
 fn quantised_bases_are_merged_into_floats() {
     let four = MergeOnto::Dequantized4bit { fp4: false, double: true };
     for (base, family, onto, bound) in [
@@ -98,7 +115,7 @@ fn quantised_bases_are_merged_into_floats() {
 
 #[test]
 fn the_mean_of_a_model_and_itself_has_its_tensors() {
-    for family in ["gpt_oss", "nemotron_h", "phi", "qwen4_moe"] {
+    for family in ["apertus1p5", "gpt_oss", "nemotron_h", "phi", "qwen4_moe"] {
         let (base, out) = (model(family), tempdir().unwrap());
         let entry = format!("{{model: {}, parameters: {{weight: 0.5}}}}", base.path().display());
         let merge =
@@ -128,9 +145,12 @@ fn a_vocabulary_grows_unless_other_tables_depend_on_it() {
         (&config["text_config"]["vocab_size"], config.get("vocab_size")),
         (&513.into(), None)
     );
-    for (family, why) in
-        [("gemma4", "per-layer embeddings"), ("qwen4_moe", "n-grams"), ("phi", "bias")]
-    {
+    for (family, why) in [
+        ("gemma4", "per-layer embeddings"),
+        ("qwen4_moe", "n-grams"),
+        ("phi", "bias"),
+        ("apertus1p5", "its head ends before"),
+    ] {
         assert!(grown(family).unwrap_err().to_string().contains(why));
     }
 }

@@ -78,7 +78,7 @@ impl<'a> ScoredTexts<'a> {
         let reading = Reading::Examples(RowRules::Current);
         let encoder = |it| Encoder::new(it, spec, &settings, reading, ResultOrder::ByCalls);
         let encoder = tokenizer.map(encoder).transpose()?;
-        Ok(Self { settings, encoder, tokenizer: PhantomData, vocab_size: spec.vocab_size })
+        Ok(Self { settings, encoder, tokenizer: PhantomData, vocab_size: spec.head_rows() })
     }
 
     /// Returns whether a template makes the prompts.

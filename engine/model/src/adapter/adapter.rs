@@ -1,6 +1,6 @@
 //! Adapter that is not attached to a model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use fleetune_compute::tensor::Tensor;
@@ -13,6 +13,7 @@ use super::file_layout::weight_of;
 use super::token_rows::TokenRows;
 use super::towers::{Towers, refused};
 use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
+use crate::weights::source::table_shape;
 use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE};
 use crate::{EngineError, Result};
 
@@ -215,30 +216,31 @@ impl Adapter {
         &self.tables
     }
 
-    /// Returns the vocabulary size that this adapter was trained with, if it has tensors of the
-    /// embedding or the head.
+    /// Returns the rows that embedding and head had in the training of this adapter, each if it has
+    /// tensors of that table.
     ///
     /// # Errors
-    /// [`EngineError::input`] if their sizes differ.
-    pub fn vocabulary(&self) -> Result<Option<usize>> {
-        let whole = self.saved_modules.iter().flatten().chain(&self.tables);
-        let whole = whole.filter(|(name, _)| [EMBEDDING, HEAD].contains(&name.as_str()));
-        let whole = whole.filter_map(|(_, table)| table.dims().first().copied());
-        let adapted = self.layers.iter().filter_map(|(module, layer)| match layer {
-            Layer::Lora(LoraLayer { a, embedding: true, .. }) => a.dims().get(1).copied(),
-            Layer::Lora(LoraLayer { b, .. }) if is_head(module) => b.dims().first().copied(),
-            _ => None,
-        });
-        let mut sizes: Vec<usize> = whole.chain(adapted).collect();
-        sizes.sort_unstable();
-        sizes.dedup();
-        match sizes[..] {
-            [] => Ok(None),
-            [rows] => Ok(Some(rows)),
-            _ => Err(EngineError::input(format!(
-                "adapter: its tensors of embedding and head are of vocabularies of {} tokens, expected one",
-                sizes.iter().map(usize::to_string).collect::<Vec<_>>().join(" and ")
-            ))),
+    /// [`EngineError::input`] if the sizes of one table differ, or the head is the longer one.
+    pub fn table_rows(&self) -> Result<[Option<usize>; 2]> {
+        let rows_of = |table: &str| {
+            let whole = self.saved_modules.iter().flatten().chain(&self.tables);
+            let whole = whole.filter(|(name, _)| *name == table).map(|(_, it)| it.dims().first());
+            let adapted = self.layers.iter().map(|(module, layer)| match layer {
+                Layer::Lora(LoraLayer { a, embedding: true, .. }) if table == EMBEDDING => {
+                    a.dims().get(1)
+                }
+                Layer::Lora(LoraLayer { b, .. }) if table == HEAD && is_head(module) => {
+                    b.dims().first()
+                }
+                _ => None,
+            });
+            only_size(whole.chain(adapted).flatten().copied())
+        };
+        match [rows_of(EMBEDDING)?, rows_of(HEAD)?] {
+            [Some(embedding), Some(head)] if head > embedding => {
+                Err(several_vocabularies(&[embedding, head]))
+            }
+            rows => Ok(rows),
         }
     }
 
@@ -254,7 +256,8 @@ impl Adapter {
         if base.features.head_rows.is_some() {
             return self.keep_vocabulary(base);
         }
-        let vocab_size = self.vocabulary()?.unwrap_or(base.vocab_size);
+        let vocab_size =
+            only_size(self.table_rows()?.into_iter().flatten())?.unwrap_or(base.vocab_size);
         if vocab_size == base.vocab_size {
             self.tables.clear();
             return Ok(base.clone());
@@ -277,7 +280,7 @@ impl Adapter {
 
     /// Runs [`Self::resize`] for a `base` whose head is shorter than its embedding, and which cannot grow.
     fn keep_vocabulary(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
-        let rows = |name: &str| crate::weights::source::table_shape(base, name)[0];
+        let rows = |name: &str| table_shape(base, name)[0];
         if let Some((name, _)) = self.tables.iter().find(|(name, it)| it.dims()[0] != rows(name)) {
             return Err(EngineError::input(format!(
                 "adapter: its `{name}` has not the {} rows of the model's; was it trained on another base?",
@@ -404,4 +407,20 @@ impl Adapter {
 
 fn is_head(module: &str) -> bool {
     HEAD.strip_suffix(".weight") == Some(module)
+}
+
+/// Returns the one size of a vocabulary that `sizes` have, if they have any.
+fn only_size(sizes: impl Iterator<Item = usize>) -> Result<Option<usize>> {
+    match Vec::from_iter(sizes.collect::<BTreeSet<_>>())[..] {
+        [] => Ok(None),
+        [rows] => Ok(Some(rows)),
+        ref several => Err(several_vocabularies(several)),
+    }
+}
+
+fn several_vocabularies(sizes: &[usize]) -> EngineError {
+    EngineError::input(format!(
+        "adapter: its tensors of embedding and head are of vocabularies of {} tokens, expected one",
+        Vec::from_iter(sizes.iter().map(usize::to_string)).join(" and ")
+    ))
 }

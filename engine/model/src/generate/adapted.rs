@@ -92,10 +92,11 @@ impl AdaptedModel<'_> {
         let (spec, active) = (self.model.spec(), self.model.active());
         rows.iter().try_for_each(|row| Likelihood::check(row, spec))?;
         let adapter = self.adapter.map(|adapter| &adapter.set).or(active.adapter);
+        let head_rows = self.adapter.map_or(spec.head_rows(), |it| it.resident.head_rows());
         let (mut latest, mut all) = (LatestRows::default(), Vec::with_capacity(rows.len()));
         while !rows.is_empty() {
             let batch = TokenBatch::of_first(rows, spec.shares_prefixes(), pass_tokens);
-            check_batch(&batch, self.spec().head_rows())?;
+            check_batch(&batch, head_rows)?;
             let logps = self.model.logps(
                 &mut latest,
                 Weights { adapter, ..active },

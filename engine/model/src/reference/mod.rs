@@ -21,7 +21,7 @@ use crate::{EngineError, Result};
 /// because the lowest ids are often control tokens.
 #[must_use]
 pub fn prompt(spec: &ModelSpec, count: usize) -> Vec<u32> {
-    (1..=count).map(|i| (i * 7919 % spec.vocab_size) as u32).collect()
+    (1..=count).map(|i| (i * 7919 % spec.head_rows()) as u32).collect()
 }
 
 /// Returns the logits of the token after `tokens`, `[V]`, computed in f32 on the CPU. Holds the

@@ -16,7 +16,7 @@ use crate::weights::weight_files::WeightFiles;
 use crate::{EngineError, Result};
 
 /// Writes the tensors of `source` to `model.safetensors` in `folder`. `table` returns the new embedding
-/// or head by its canonical name, as f32 `[vocab_size, hidden_size]` of `spec`. Both are written as floats.
+/// or head by its canonical name, as f32 in the shape that it has in `spec`. Both are written as floats.
 ///
 /// # Errors
 /// If `source` cannot be read, `table` fails, or the file cannot be written.

@@ -212,6 +212,14 @@ fn other_kinds_of_adapters_survive_saving() {
 }
 
 #[test]
+fn an_adapter_knows_the_rows_of_a_short_head() {
+    let model = base("apertus1p5");
+    let config = config(&model, "target_modules: [embed_tokens, lm_head]");
+    let adapter = Adapter::initialize(model.spec(), config, 1).unwrap();
+    assert_eq!(adapter.table_rows().unwrap(), [Some(560), Some(512)]);
+}
+
+#[test]
 fn a_normalised_embedding_takes_neither_lora_nor_noise() {
     let model = base("muse_glimmer");
     for (keys, why) in [

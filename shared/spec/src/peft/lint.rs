@@ -4,8 +4,10 @@ use serde::Serialize;
 
 use super::copies::is_classifier;
 use super::vllm::{self, MERGE};
-use super::{AdapterConfig, AdapterTargets, LintBase, ModuleKind, TargetError};
-use crate::model_spec::packed::PackedLayout;
+use super::{AdaptedModule, AdapterConfig, AdapterTargets, LintBase, ModuleKind, TargetError};
+use crate::ModelSpec;
+use crate::model_spec::families::config_type;
+use crate::model_spec::packed::{AFTER_SCALED_ACTIVATION, PackedLayout};
 use crate::recipe::{LoraBias, PeftType};
 
 /// Limitation of a program with an adapter, or an option that it needs.
@@ -77,6 +79,11 @@ impl AdapterConfig {
                 warn(Reader::Peft, why.into());
             }
         }
+        if is_classifier(self) && base.model().is_some_and(|it| !has_classifier(it)) {
+            let why =
+                "transformers has no sequence classifier for this family, so only Fleetune runs it";
+            warn(Reader::Peft, why.into());
+        }
         if let Some(why) = self.peft_on_packed(base) {
             warn(Reader::Peft, why.into());
         }
@@ -145,7 +152,9 @@ impl AdapterConfig {
                  its base",
             );
         }
-        if packed.scales_activations(model) && self.peft_type == PeftType::Lora {
+        let is_divided = |it: &AdaptedModule| it.name.ends_with(AFTER_SCALED_ACTIVATION);
+        let spares_it = || self.layout(model).is_ok_and(|it| !it.modules.iter().any(is_divided));
+        if packed.scales_activations(model) && self.peft_type == PeftType::Lora && !spares_it() {
             return Some(
                 "it gives LoRA of `dense_4h_to_h` the activations after AWQ's division, and computes \
                  something else; merge it into its base, or train without that layer",
@@ -162,6 +171,14 @@ impl AdapterConfig {
              `GPTQModel.load`",
         )
     }
+}
+
+/// Returns whether `AutoModelForSequenceClassification` of transformers 5.27 takes `model`.
+fn has_classifier(model: &ModelSpec) -> bool {
+    const TYPES: &str = "gemma gemma2 gemma3 gemma3_text gpt2 gpt_neox gpt_oss llama ministral3 mistral olmo2 \
+        olmo3 phi phi3 qwen2 qwen3 qwen3_5 qwen3_5_text qwen3_moe qwen4 qwen4_text smollm3";
+    let own = model.features.wrapper.as_deref().unwrap_or_else(|| config_type(model));
+    TYPES.split(' ').any(|it| it == own)
 }
 
 #[cfg(test)]
@@ -228,6 +245,19 @@ mod tests {
     }
 
     #[test]
+    fn peft_opens_a_reward_model_only_if_transformers_has_a_classifier() {
+        let config = AdapterConfig {
+            task_type: Some("SEQ_CLS".into()),
+            modules_to_save: Some(vec!["score".into()]),
+            ..AdapterConfig::default()
+        };
+        for (family, is_refused) in [("qwen3", false), ("apertus", true)] {
+            let messages = messages_on(&config, &base(family, Value::Null));
+            assert_eq!(messages.iter().any(|it| it.contains("no sequence classifier")), is_refused);
+        }
+    }
+
+    #[test]
     fn the_format_of_the_base_decides_too() {
         let gptq = |mut keys: Value| {
             keys["quant_method"] = json!("gptq");
@@ -246,11 +276,19 @@ mod tests {
         }
         let awq = base("gpt_oss", json!({"quant_method": "awq"}));
         let scaled = base("gpt_neox", json!({"quant_method": "awq"}));
-        assert_lints(
-            &[],
-            &scaled,
-            &["PEFT: it gives LoRA of `dense_4h_to_h`", "scaled activations"],
-        );
+        for (target, count) in [("dense_4h_to_h", 2), ("dense", 1)] {
+            let target_modules = TargetModules::Names(vec![target.into()]);
+            let config = AdapterConfig {
+                base_model_name_or_path: Some("base".into()),
+                target_modules,
+                ..AdapterConfig::default()
+            };
+            let messages = messages_on(&config, &scaled);
+            assert!(
+                messages.len() == count && messages[count - 1].contains("scaled activations"),
+                "{messages:?}"
+            );
+        }
         for taken in
             [&gptq(json!({"bits": 8})), &gptq(json!({"desc_act": true, "group_size": -1})), &awq]
         {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::copies::is_classifier;
 use super::{AdapterConfig, LintBase};
 use crate::ModelSpec;
+use crate::model_spec::packed::PackedLayout;
 
 /// Way out for an adapter that a server does not take.
 pub(super) const MERGE: &str = "merge it into its base and serve that";
@@ -19,11 +20,16 @@ impl LintBase {
     /// Returns the format of a packed checkpoint, if vLLM refuses it.
     fn format_refused_by_vllm(&self) -> Option<&'static str> {
         let (model, packed, is_gptq) = (self.model()?, self.packed()?, self.is_gptq());
+        let is_compressed = packed.layout == PackedLayout::CompressedTensors;
         let formats = [
             (is_gptq && packed.has_scheme(|it| it.bits < 4), "GPTQ with 2 or 3 bits"),
             (is_gptq && packed.has_scheme(|it| !it.symmetric), "GPTQ with `sym: false`"),
             (is_gptq && packed.has_ordered_groups, "GPTQ with `desc_act: true` and groups"),
-            (packed.has_scheme(|it| it.is_permuted), "compressed-tensors with `actorder: group`"),
+            (packed.has_scheme(|it| it.bits == 1), "compressed-tensors with 1 bit"),
+            (
+                is_compressed && packed.has_scheme(|it| it.is_permuted),
+                "compressed-tensors with `actorder: group`",
+            ),
             (packed.scales_activations(model), "AWQ with scaled activations"),
         ];
         formats.into_iter().find_map(|(is, format)| is.then_some(format))

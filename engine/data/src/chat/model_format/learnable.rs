@@ -42,7 +42,7 @@ impl LearnableTokens {
                 || spec.eos_token_ids.contains(id)
                 || turns.as_ref().is_some_and(|it| it.contains(&text))
                 || image.as_ref().is_some_and(|it| it.contains(&without_digits(&text)));
-            tokenizer.is_special(*id) && (*id as usize) < spec.vocab_size && !is_mark
+            tokenizer.is_special(*id) && (*id as usize) < spec.head_rows() && !is_mark
         };
         let free = tokenizer.added_ids().into_iter().filter(is_free);
         let (named, mut candidates): (Vec<u32>, Vec<u32>) =

@@ -138,7 +138,7 @@ impl PackedConfig {
     }
 
     /// Returns whether AutoAWQ divides the inputs of each [`AFTER_SCALED_ACTIVATION`] of `model` by stored
-    /// factors.
+    /// factors. The loader goes by the files, which may lack them.
     pub(crate) fn scales_activations(&self, model: &ModelSpec) -> bool {
         self.layout == PackedLayout::Awq && config_type(model) == "gpt_neox"
     }
