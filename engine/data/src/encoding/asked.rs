@@ -16,7 +16,9 @@ use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::format::checks::Finding;
 use crate::format::checks::flags::RowFlags;
-use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
+use crate::format::{
+    Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, lists_no_call, sampled,
+};
 use crate::rows::image_columns::ImageColumns;
 use crate::stored::RowRules;
 use crate::values::is_blank;
@@ -126,6 +128,12 @@ impl RowReader {
     /// Returns whether the calls before and after an answer are asked for. In a run with tools, the model makes them.
     pub(super) fn asks_for_turns(&self) -> bool {
         self.compares_calls() && !self.parser.has_tools()
+    }
+
+    /// Returns whether a row has no reply, and says only that none of its tools fits.
+    #[must_use]
+    pub fn expects_only_no_call(&self, row: &Map<String, Value>) -> bool {
+        self.asks_for_turns() && lists_no_call(row)
     }
 
     /// Returns a question as the model is asked it.

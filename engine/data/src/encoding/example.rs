@@ -22,8 +22,6 @@ pub(super) static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
     recipe.expect("a recipe needs only these two keys").data
 });
 
-const EMPTY_ANSWER: &str = "an empty answer";
-
 /// A row of training data. Of a pair, it is the chosen completion.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Example {
@@ -47,7 +45,7 @@ impl Example {
             Some(Kind::Unended) => Err("an answer that was cut off"),
             Some(Kind::Tie) => Err("equal completions"),
             Some(Kind::Labelled(false)) => Err("an undesirable completion"),
-            _ => line.map(|mut line| line.samples.remove(0)).ok_or(EMPTY_ANSWER),
+            _ => line.map(|mut line| line.samples.remove(0)).ok_or("an empty answer"),
         };
         Self {
             sample: sample.map(Box::new),
@@ -95,12 +93,6 @@ impl Example {
     #[must_use]
     pub fn left_out(&self) -> Option<&'static str> {
         self.sample.as_ref().err().copied()
-    }
-
-    /// Returns whether the row is left out because its answer has nothing to learn.
-    #[must_use]
-    pub fn has_empty_answer(&self) -> bool {
-        self.left_out() == Some(EMPTY_ANSWER)
     }
 
     /// Returns the length of the row as JSON.

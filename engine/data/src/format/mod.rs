@@ -44,6 +44,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
+pub(crate) use self::calls::lists_no_call;
 pub use self::calls::{looks_like_calls, part_in_layout_of_calls};
 pub(super) use self::chats::turn;
 use self::checks::{Finding, flags, pairs, passages};

@@ -97,14 +97,29 @@ fn a_row_with_tools_and_no_call_expects_that_none_is_made() {
 fn an_empty_list_of_calls_expects_that_none_is_made() {
     let row =
         |answers: &str| json!({"query": "Brest?", "answers": answers, "tools": [{"name": "tide"}]});
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.jsonl");
-    let rows = [row(r#"[{"name": "tide", "arguments": {}}]"#), row("[]")];
-    std::fs::write(&path, format!("{}\n{}\n", rows[0], rows[1])).unwrap();
-    let set = TaskSet::preview(&path, &Prompting::default(), &EvalOptions::default()).unwrap();
-    let facts = |it: &Item| [it.is_judged(), it.has_loss(), it.only_declines()];
-    let found = Vec::from_iter(set.items().unwrap().iter().map(facts));
-    assert_eq!(found, [[true, true, false], [true, false, true]]);
+    let said = |text: &str| {
+        let messages =
+            json!([{"role": "user", "content": "Cork?"}, {"role": "assistant", "content": text}]);
+        json!({"messages": messages, "tools": [{"name": "tide"}]})
+    };
+    let (call, declining) = (row(r#"[{"name": "tide", "arguments": {}}]"#), [true, false, true]);
+    // For each row: whether it is judged, has a loss, and is right without a call.
+    for (rows, expected) in [
+        ([call.clone(), row("[]")], vec![[true, true, false], declining]),
+        (
+            [json!({"question": "Why?", "answer": "So"}), row("[]")],
+            vec![[true, false, false], declining],
+        ),
+        ([said("It is high today."), row("[]")], vec![[false, true, false], declining]),
+        ([call, said("")], vec![[true, true, false]]),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rows.jsonl");
+        std::fs::write(&path, format!("{}\n{}\n", rows[0], rows[1])).unwrap();
+        let set = TaskSet::preview(&path, &Prompting::default(), &EvalOptions::default()).unwrap();
+        let facts = |it: &Item| [it.is_judged(), it.has_loss(), it.only_declines()];
+        assert_eq!(Vec::from_iter(set.items().unwrap().iter().map(facts)), expected, "{}", rows[0]);
+    }
 }
 
 #[test]

@@ -453,7 +453,8 @@ fn check_length(
     max_new_tokens: usize,
 ) -> Result<()> {
     // The right answer of a training row fits `max_length` if the row does.
-    let is_in_row = task.item.is_training_row && task.reference_tokens.is_none();
+    let is_in_row =
+        task.item.is_training_row && !task.item.lacks_reply && task.reference_tokens.is_none();
     let prompt = task.prompt.as_ref().filter(|_| !is_in_row);
     // The decoder ends an answer at `max_length`, which must leave room for the expected one.
     let needed = task.tokens_needed.max(task.reference_tokens);

@@ -133,6 +133,8 @@ pub(super) struct Item {
     pub(super) calling_turns: Vec<CallingTurn>,
     /// Whether its row offers tools, and has no such turn.
     pub(super) may_decline: bool,
+    /// Whether it expects no call, and has no reply for a loss.
+    pub(super) lacks_reply: bool,
     /// Whether its answer has a call that stays text, and is compared as that.
     pub(super) spells_calls: bool,
     /// Whether it is one of those turns. It then counts only for `exact_match`.
@@ -235,12 +237,10 @@ impl Item {
         }
         let offers_tools = matches!(&item.question, Some(Question::Chat(it)) if it.has_tools());
         let may_decline = offers_tools && calling_turns.is_empty() && reader.compares_calls();
-        let is_empty = matches!(&item.texts, Some(Texts::Example(it)) if it.has_empty_answer());
-        if may_decline && is_empty && !is_graded {
-            // xLAM's `answers: []` has no reply to learn, but says that no tool fits.
+        if may_decline && !is_graded && reader.expects_only_no_call(row) {
             item.expected = Some(Expected::Message(json!({"content": ""})));
             (item.texts, item.calls) = (None, Some(ExpectedCalls::default()));
-            item.is_training_row = true;
+            (item.is_training_row, item.lacks_reply) = (true, true);
         }
         if item.is_training_row {
             item.may_decline = may_decline;

@@ -93,7 +93,7 @@ impl Survey {
         self.has_images |= !item.images.is_empty();
         self.has_questions |= item.question.is_some() || item.choices().is_some();
         self.calling += usize::from(item.calls.is_some() || item.is_calling_turn);
-        self.has_read_calls |= item.calls.is_some();
+        self.has_read_calls |= item.calls.is_some() && !item.lacks_reply;
         if item.is_calling_turn {
             self.calling_turns += 1;
             return;
@@ -101,8 +101,9 @@ impl Survey {
         self.with_sentences +=
             usize::from(item.is_training_row && !item.may_decline && item.expects_sentences());
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
-        self.training_answers +=
-            usize::from(item.expected.is_some() && item.is_training_row && !item.is_scored);
+        self.training_answers += usize::from(
+            item.expected.is_some() && item.is_training_row && !item.is_scored && !item.lacks_reply,
+        );
         self.has_loss_rows |= item.has_loss() && (item.is_training_row || item.question.is_none());
         self.columns.extend(item.columns.keys().cloned());
         if item.is_scored {
@@ -194,7 +195,7 @@ impl Survey {
         let is_unjudged = self.has_graded_questions
             || item.expected.is_none()
             || self.calling > 0 && item.expects_sentences();
-        if item.is_training_row && !item.is_calling_turn && is_unjudged {
+        if item.is_training_row && !item.is_calling_turn && !item.lacks_reply && is_unjudged {
             if item.is_scored {
                 return Item { is_only_scored: true, ..item };
             }

@@ -110,23 +110,23 @@ fn an_unreadable_quantisation_is_refused_with_its_original_and_without_its_weigh
     let (lab, mut all) = (Lab::new(), model_files());
     let config = r#"{"model_type": "llama", "hidden_size": 64, "intermediate_size": 64, "vocab_size": 8,
         "num_hidden_layers": 1, "num_attention_heads": 4, "max_position_embeddings": 8, "rms_norm_eps": 1e-5,
-        "quantization_config": {"quant_method": "gptq", "bits": 3}}"#;
+        "quantization_config": {"quant_method": "gptq", "bits": 6}}"#;
     all.extend(files(&[
         ("config.json", config),
         ("README.md", "---\nbase_model: lab/tiny\n---\n"),
     ]));
-    lab.hub.put("lab/3bit", &all);
+    lab.hub.put("lab/6bit", &all);
     let accept = |text: &str| {
         fleetune_spec::ModelSpec::from_hf_config(text).map(drop).map_err(|why| why.to_string())
     };
     let (hub, name) =
-        (Hub::new(lab.settings.clone()).unwrap(), Name::parse(Kind::Model, "lab/3bit"));
+        (Hub::new(lab.settings.clone()).unwrap(), Name::parse(Kind::Model, "lab/6bit"));
     let error = hub.model(&name.unwrap(), ModelFiles::All, &accept, &mut Vec::new()).unwrap_err();
-    assert!(error.message.contains("`quantization_config.bits` is 3"), "{error}");
+    assert!(error.message.contains("`quantization_config.bits` is 6"), "{error}");
     assert_eq!(error.hint.unwrap(), "the model card names lab/tiny as the original model");
     assert!(!lab.hub.requests().iter().any(is_weights));
     let present = |name| lab.get(name, ModelFiles::Configuration).unwrap().present;
-    assert_eq!(present("lab/3bit"), ["config.json", "README.md"]);
+    assert_eq!(present("lab/6bit"), ["config.json", "README.md"]);
     assert_eq!(present("lab/tiny"), ["config.json"]);
 }
 

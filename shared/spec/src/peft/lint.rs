@@ -248,7 +248,7 @@ mod tests {
     fn peft_opens_a_reward_model_only_if_transformers_has_a_classifier() {
         let config = AdapterConfig {
             task_type: Some("SEQ_CLS".into()),
-            modules_to_save: Some(vec!["score".into()]),
+            target_modules: TargetModules::Names(vec!["q_proj".into()]),
             ..AdapterConfig::default()
         };
         for (family, is_refused) in [("qwen3", false), ("apertus", true)] {

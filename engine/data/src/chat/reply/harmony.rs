@@ -19,6 +19,8 @@ const CHANNEL: &str = "<|channel|>";
 const ENDS: [&str; 3] = ["<|end|>", "<|call|>", "<|return|>"];
 pub(super) const MARKS: [&str; 7] =
     ["<|start|>", CHANNEL, "<|constrain|>", MESSAGE, ENDS[0], ENDS[1], ENDS[2]];
+/// Start of the recipient of a call.
+const FUNCTIONS: &str = "functions.";
 /// Beginnings of a header.
 const HEADERS: [&str; 2] = ["<|", "to="];
 
@@ -97,7 +99,7 @@ impl HarmonyParser {
     fn take_body(&mut self, bytes: usize, reply: &mut ReplyParts) {
         let body: String = self.held.drain(..bytes).collect();
         let call = |recipient: &str| {
-            let name = recipient.strip_prefix("functions.")?;
+            let name = recipient.strip_prefix(FUNCTIONS)?;
             let function = find(&self.functions, name)?;
             Some(syntax::call(&function, serde_json::from_str(&body).ok()?))
         };
@@ -105,7 +107,9 @@ impl HarmonyParser {
             Section::Reasoning => reply.reasoning += &self.reasoning.push(&body),
             Section::Call(recipient) => match call(recipient) {
                 Some(call) => reply.calls.push(call),
-                None if self.functions.is_empty() => reply.content += &body,
+                None if self.functions.is_empty() || !recipient.starts_with(FUNCTIONS) => {
+                    reply.content += &body
+                }
                 None => reply.content += &format!("to={recipient} {body}"),
             },
             Section::Header | Section::Text => reply.content += &body,

@@ -92,6 +92,12 @@ impl Layout {
     }
 }
 
+/// Returns whether a row is one of xLAM whose list of calls is empty.
+pub(crate) fn lists_no_call(row: &Object) -> bool {
+    Layout::of(row, "text") == Some(Layout::Xlam)
+        && written_name(row, "answers").is_some_and(|name| is_list_of(&row[name], &[']']))
+}
+
 /// Returns whether a cell is a list whose first item begins with one of `signs`, or the text of such a list.
 fn is_list_of(cell: &Value, signs: &[char]) -> bool {
     match cell {

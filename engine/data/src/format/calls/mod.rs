@@ -15,6 +15,7 @@ mod texts;
 use serde_json::{Map, Value};
 
 pub(super) use self::layouts::Layout;
+pub(crate) use self::layouts::lists_no_call;
 use self::messages::Reader;
 pub(super) use self::schemas::has_any as lists_tools;
 use self::texts::Notation;
