@@ -108,7 +108,7 @@ impl HarmonyParser {
             Section::Call(recipient) => match call(recipient) {
                 Some(call) => reply.calls.push(call),
                 None if self.functions.is_empty() || !recipient.starts_with(FUNCTIONS) => {
-                    reply.content += &body
+                    reply.content += &body;
                 }
                 None => reply.content += &format!("to={recipient} {body}"),
             },
