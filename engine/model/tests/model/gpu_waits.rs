@@ -34,9 +34,11 @@ fn write_repeated(from: &Path, times: usize, to: &Path) {
         *value = match (key.as_str(), &*value) {
             ("num_hidden_layers" | "n_layer", _) => (times * blocks).into(),
             ("hybrid_override_pattern", Value::String(pattern)) => pattern.repeat(times).into(),
-            ("layer_types" | "layers_block_type" | "no_rope_layers", Value::Array(all)) => {
-                vec![&all[..]; times].concat().into()
-            }
+            (
+                "layer_types" | "layers_block_type" | "no_rope_layers" | "mlp_layer_types"
+                | "layer_rope_theta",
+                Value::Array(all),
+            ) => vec![&all[..]; times].concat().into(),
             ("per_layer_config", Value::Object(all)) => all
                 .iter()
                 .flat_map(|(at, it)| {
