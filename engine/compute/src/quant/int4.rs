@@ -40,7 +40,7 @@ pub enum CodeLayout {
 }
 
 impl CodeLayout {
-    /// Returns the index of the scale of a row and a group, among those of all `rows` and `groups`.
+    /// Returns the index of the scale of a row and a group, among the scales of all `rows` and `groups`.
     #[inline]
     #[must_use]
     pub fn place_of_scale(self, [row, group]: [usize; 2], [rows, groups]: [usize; 2]) -> usize {

@@ -26,7 +26,7 @@ pub(crate) fn forward(
     ops.gates().xielu(function(weights, op)?, XieluPart::Value, x, None)
 }
 
-/// Returns the gradient of `x`, and adds to those of trainable parameters.
+/// Returns the gradient of `x`, and adds to the gradients of trainable parameters.
 pub(crate) fn backward(
     ops: &dyn Backend,
     parameters: &mut Parameters,

@@ -46,7 +46,7 @@ impl Keys<'_> {
         Ok(listed.unwrap_or_else(|| (0..layers).map(default).collect()))
     }
 
-    /// Returns those of `layers` blocks that are marked in `marks`, which come from the list at `key`.
+    /// Returns the indices of the marked blocks among the first `layers`. `marks` comes from the list at `key`.
     pub(super) fn blocks_with(
         &self,
         key: &str,

@@ -70,7 +70,7 @@ impl Fields<'_> {
         (0..rows * groups).map(zero).collect()
     }
 
-    /// Returns the number of the output `row`, where each line has those of all `rows`.
+    /// Returns the number of the output `row`, where each line has the numbers of all `rows`.
     #[inline]
     fn in_line_of_outputs(self, line: usize, row: usize, rows: usize) -> u8 {
         let place = row % AWQ_PLACES.len();
@@ -79,7 +79,7 @@ impl Fields<'_> {
         self.number(line * words(rows, self.bits), 1, index)
     }
 
-    /// Returns the number `index` of those in every `step`-th word from `first` on.
+    /// Returns the number at `index` among the numbers in every `step`-th word from `first` on.
     #[inline]
     fn number(self, first: usize, step: usize, index: usize) -> u8 {
         let (at, shift) = (index * self.bits / WORD_BITS, index * self.bits % WORD_BITS);

@@ -1,6 +1,6 @@
-//! Weights in the integers of AWQ, GPTQ and compressed-tensors, which are read one at a time. Those that
-//! have a [`BlockFormat`] are repacked into ggml's blocks, and the others become floats. [`fields`] describes
-//! the shapes.
+//! Weights in the integers of AWQ, GPTQ and compressed-tensors, which are read one at a time. A weight
+//! that has a [`BlockFormat`] is repacked into ggml's blocks, and any other weight becomes floats. [`fields`]
+//! describes the shapes.
 //!
 //! ```text
 //!                   AWQ and GPTQ  compressed-tensors
@@ -342,7 +342,7 @@ impl Integers {
             && shards.dtype(&self.name(|it| it.zeros)) == Some(Dtype::I8)
     }
 
-    /// Reads the zero points, in the order of the scales. Those of a symmetric weight are only checked.
+    /// Reads the zero points, in the order of the scales. A symmetric weight's zero points are only checked.
     fn zeros(&self, shards: &Shards) -> Result<Option<Vec<u8>>> {
         let (name, middle) = (self.name(|it| it.zeros), self.middle());
         if !shards.has(&name) {
@@ -373,7 +373,8 @@ impl Integers {
         Err(shards.invalid(&name, &why))
     }
 
-    /// Returns the zero points in `bytes`. Those of an asymmetric weight get the 1 back that GPTQ has taken.
+    /// Returns the zero points in `bytes`. For an asymmetric weight, it adds the 1 that GPTQ has subtracted
+    /// from each zero point.
     fn unpack_zeros(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         let (bits, counts) = (self.scheme.bits, [self.dims[0], self.groups()]);
         if self.scheme.symmetric || self.layout != (PackedLayout::Gptq { zeros_minus_one: true }) {

@@ -1,5 +1,5 @@
 //! Settings of the checkpoints of AWQ, GPTQ and compressed-tensors. The engine repacks their integers into
-//! ggml's blocks where those can hold them, and loads all others as floats.
+//! ggml's blocks where a block can hold them, and loads all other integers as floats.
 //!
 //! ```text
 //!   quantization_config ─▶ PackedConfig ─┬─▶ the engine's reader of the files
