@@ -13,6 +13,7 @@ use fleetune_spec::{MemoryPlan, ModelSpec};
 
 use super::labelled::Labelled;
 use super::noise::DropoutState;
+use crate::adapter::InputDivisors;
 use crate::base::ModuleId;
 use crate::context::{ForwardContext, Input};
 use crate::final_norm::FinalNorm;
@@ -66,6 +67,8 @@ pub struct Model {
     pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,
+    /// Divisors that the weights of a base for training include; saved with adapters.
+    pub(crate) input_divisors: InputDivisors,
 }
 
 impl Model {

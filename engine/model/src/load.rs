@@ -17,6 +17,7 @@ use fleetune_spec::{Device, MemoryPlan, ModelSpec};
 
 use super::decoder::Model;
 use crate::Result;
+use crate::adapter::InputDivisors;
 use crate::adapter::set::AdapterSet;
 use crate::base::{Base, Module};
 use crate::final_norm::FinalNorm;
@@ -167,7 +168,12 @@ impl Model {
         };
         let cpu = open_backend(Device::Cpu, 0, how.activations())?;
         let model = assemble(files.spec().clone(), cpu, &weight)?.read_from(path);
-        Ok(Self { blocks_to_stream, ..model })
+        let divisors = files.checkpoint().map(|it| it.input_divisors(files.spec())).transpose()?;
+        Ok(Self {
+            blocks_to_stream,
+            input_divisors: InputDivisors(divisors.unwrap_or_default()),
+            ..model
+        })
     }
 
     /// Opens a model whose matrices stay in their files and are read again by every pass, which
@@ -317,6 +323,7 @@ pub(super) fn assemble(
         neftune_noise_alpha: None,
         router_aux_loss_coef: None,
         fingerprint: None,
+        input_divisors: InputDivisors::default(),
         ops,
         spec,
     })

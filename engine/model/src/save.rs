@@ -138,5 +138,5 @@ fn write_adapter(
         .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
     let base =
         (model.fingerprint.as_ref(), config.base_class(model.spec()), TextName::of(model.spec()));
-    write_files(dir, (tensors, towers), config, base)
+    write_files(dir, (tensors, towers, &model.input_divisors), config, base)
 }

@@ -113,7 +113,10 @@ fn from_disk(folder: &Path, base: &LintBase) -> Result<AdapterCard, Failure> {
     let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
     let loaded = fleetune_model::adapter::load(folder);
     let checked = loaded.and_then(|adapter| {
-        adapter.table_rows()?;
+        match base {
+            LintBase::Folder { model, .. } => drop(adapter.vocabulary_on(model)?),
+            LintBase::Gguf | LintBase::Unknown(_) => drop(adapter.table_rows()?),
+        }
         let layers = adapter.towers().layers(adapter.config())?;
         let lints =
             lints_of(adapter.config(), base, layers.keys().any(|module| names_vision(module)));

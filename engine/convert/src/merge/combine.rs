@@ -206,7 +206,8 @@ impl Combination {
         let Totals { difference, length, .. } = totals;
         let relative_change = if length > 0.0 { (difference / length).sqrt() } else { 0.0 };
         let adapter = Adapter::of(config_of(first, r, names, parameters), layers, None);
-        let adapter = adapter.with_tables(tables).with_towers(towers);
+        let adapter =
+            adapter.with_tables(tables).with_towers(towers).with_input_divisors_of(adapters);
         Ok(Combined { adapter: adapter.with_base_class_of(&adapters[0]), relative_change })
     }
 

@@ -12,8 +12,7 @@ use fleetune_spec::{AdapterConfig, ModelSpec};
 use super::file_layout::weight_of;
 use super::token_rows::TokenRows;
 use super::towers::{Towers, refused};
-use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
-use crate::weights::source::table_shape;
+use super::{InputDivisors, Layer, LoraLayer, ScaleLayer, separate_experts};
 use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE};
 use crate::{EngineError, Result};
 
@@ -42,6 +41,8 @@ pub struct Adapter {
     pub(super) text_name: TextName,
     /// Trained rows by the module of their table, until [`Self::expand_token_rows`].
     pub(super) token_rows: BTreeMap<&'static str, TokenRows>,
+    /// Divisors of the inputs of its layers on its base.
+    pub(super) input_divisors: InputDivisors,
     towers: Towers,
 }
 
@@ -86,6 +87,7 @@ impl Adapter {
             base_class: None,
             text_name: TextName::Usual,
             token_rows: BTreeMap::new(),
+            input_divisors: InputDivisors::default(),
             towers: Towers::default(),
         }
     }
@@ -108,6 +110,13 @@ impl Adapter {
     pub fn with_base_class_of(mut self, other: &Self) -> Self {
         self.base_class.clone_from(&other.base_class);
         self.text_name = other.text_name;
+        self
+    }
+
+    /// Takes over what the files of `parts`, which it combines, say of the inputs of their layers.
+    #[must_use]
+    pub fn with_input_divisors_of(mut self, parts: &[Self]) -> Self {
+        self.input_divisors.0.extend(parts.iter().flat_map(|it| it.input_divisors.0.clone()));
         self
     }
 
@@ -244,6 +253,17 @@ impl Adapter {
         }
     }
 
+    /// Returns the size of the vocabulary that the adapter was trained with on `base`.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] if its embedding and its head give different sizes.
+    pub fn vocabulary_on(&self, base: &ModelSpec) -> Result<usize> {
+        let [embedding, head] = self.table_rows()?;
+        // A base's own head that is shorter than its embedding does not tell the size.
+        let head = head.filter(|rows| Some(*rows) != base.features.head_rows);
+        Ok(only_size(embedding.into_iter().chain(head))?.unwrap_or(base.vocab_size))
+    }
+
     /// Returns the configuration `base` with the vocabulary that the adapter was trained with. If
     /// the base has the same vocabulary, drops the adapter's copies of embedding and head. Also resolves the
     /// adapter's configuration and layers for `base`.
@@ -253,11 +273,7 @@ impl Adapter {
     /// of that size.
     pub fn resize(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
         self.resolve(base)?;
-        if base.features.head_rows.is_some() {
-            return self.keep_vocabulary(base);
-        }
-        let vocab_size =
-            only_size(self.table_rows()?.into_iter().flatten())?.unwrap_or(base.vocab_size);
+        let vocab_size = self.vocabulary_on(base)?;
         if vocab_size == base.vocab_size {
             self.tables.clear();
             return Ok(base.clone());
@@ -276,19 +292,6 @@ impl Adapter {
                 base.vocab_size
             ))),
         }
-    }
-
-    /// Runs [`Self::resize`] for a `base` whose head is shorter than its embedding, and which cannot grow.
-    fn keep_vocabulary(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
-        let rows = |name: &str| table_shape(base, name)[0];
-        if let Some((name, _)) = self.tables.iter().find(|(name, it)| it.dims()[0] != rows(name)) {
-            return Err(EngineError::input(format!(
-                "adapter: its `{name}` has not the {} rows of the model's; was it trained on another base?",
-                rows(name)
-            )));
-        }
-        self.tables.clear();
-        Ok(base.clone())
     }
 
     /// Resolves the configuration, and converts layers of modules that older versions of transformers had.

@@ -14,7 +14,7 @@ use super::keys::{CONFIG, PREFIX, ParsedKey, TensorKind, key, parse_key, saved_m
 use super::parts::{Parts, check};
 use super::placeholder::placeholder;
 use super::token_rows::{self, TokenIds, TokenRows};
-use super::{Adapter, Layer, Towers};
+use super::{Adapter, InputDivisors, Layer, Towers};
 use crate::weights::files::invalid_file;
 use crate::weights::save::write_tensors;
 use crate::weights::shards::{Shards, metadata};
@@ -60,14 +60,15 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
         config.exclude_passed_over();
     }
     let base = (adapter.base(), adapter.base_class.as_deref(), adapter.text_name);
-    write_files(dir, (tensors.into_iter().collect(), adapter.towers()), config, base)
+    let tensors = (tensors.into_iter().collect(), adapter.towers(), &adapter.input_divisors);
+    write_files(dir, tensors, config, base)
 }
 
 /// Writes `config` and the tensors, with the identity of their base in the file's metadata. `class` is
 /// that of [`AdapterConfig::base_class`].
 pub(crate) fn write_files(
     dir: &Path,
-    (tensors, towers): (Tensors, &Towers),
+    (mut tensors, towers, input_divisors): (Tensors, &Towers, &InputDivisors),
     mut config: AdapterConfig,
     (base, class, text_name): (Option<&ModelFingerprint>, Option<&str>, TextName),
 ) -> Result<()> {
@@ -75,6 +76,7 @@ pub(crate) fn write_files(
     let text = base.map(serde_json::to_string).transpose().map_err(std::io::Error::other);
     let text = text.map_err(|e| EngineError::io(&path, e))?;
     towers.include(&mut config, &tensors)?;
+    input_divisors.write_into(&mut tensors)?;
     let tensors = file_layout::to_file(tensors, config.spelling, text_name)?;
     let named = tensors.iter().chain(&towers.0).map(|(key, tensor)| (key.as_str(), tensor));
     write_tensors(&path, named, text.map(|text| (BASE, text)))?;
@@ -132,7 +134,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
-    let (mut tensors, towers) = read_tensors(&path, &config, text_name, read)?;
+    let (mut tensors, towers, input_divisors) = read_tensors(&path, &config, text_name, read)?;
     let rows = TokenRows::take(&mut tensors, &tokens).map_err(|why| invalid_file(&path, &why))?;
     let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
     config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
@@ -187,6 +189,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
     let mut adapter = Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base);
     (adapter.token_rows, adapter.base_class) = (rows, base_class);
     (adapter.text_name, adapter.folder) = (text_name, Some(dir.to_owned()));
+    adapter.input_divisors = input_divisors;
     Ok(adapter.with_towers(towers))
 }
 
@@ -197,7 +200,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
 /// If a file is missing or damaged.
 pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
     let Settings { config, text_name, .. } = settings_of(dir)?;
-    let (mut tensors, towers) = read_tensors(&dir.join(TENSORS), &config, text_name, read_all)?;
+    let (mut tensors, towers, _) = read_tensors(&dir.join(TENSORS), &config, text_name, read_all)?;
     tensors.extend(towers.for_images().0);
     Ok(tensors)
 }
@@ -207,10 +210,11 @@ fn read_tensors(
     config: &AdapterConfig,
     text_name: TextName,
     read: Reader,
-) -> Result<(Tensors, Towers)> {
+) -> Result<(Tensors, Towers, InputDivisors)> {
     let (mut tensors, others) = file_layout::from_file(read(path)?, config.spelling, text_name);
     file_layout::unwrap_experts(&mut tensors, config).map_err(|why| invalid_file(path, &why))?;
-    Ok((tensors, Towers(others)))
+    let input_divisors = InputDivisors::take_from(&mut tensors)?;
+    Ok((tensors, Towers(others), input_divisors))
 }
 
 /// Reads the configuration of the adapter in `dir`. If its tensors are there, their names give

@@ -29,7 +29,7 @@ impl Adapter {
     /// [`EngineError::input`] naming the module or tensor.
     pub fn fit(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
         let spec = self.resize(base)?;
-        if resizes_head_bias(base, &spec) {
+        if resizes_head_bias(base, &spec) || base.features.head_rows.is_some() {
             check_resizable(base, &spec)?;
         }
         self.check_compatible(&spec)?;
@@ -114,6 +114,7 @@ pub fn check_resizable(old: &ModelSpec, new: &ModelSpec) -> Result<()> {
         (Some(_), _) => "its per-layer embeddings have no rows for further tokens",
         (_, Some(_)) => "the hash of its n-grams depends on that size",
         _ if resizes_head_bias(old, new) => "the bias of its head has one entry for each token",
+        _ if old.features.head_rows.is_some() => "its head has rows for only some of its tokens",
         (None, None) => return Ok(()),
     };
     if old.vocab_size == new.vocab_size {

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use fleetune_compute::tensor::slices;
 use fleetune_spec::model_spec::ModuleSpec;
-use fleetune_spec::model_spec::packed::AFTER_SCALED_ACTIVATION;
 
 use super::disk::{TENSORS, load};
 use super::{Adapter, Layer, LoraLayer};
@@ -129,17 +128,16 @@ impl Adapter {
 
     /// Judges an adapter without a fingerprint, such as one of PEFT, by the `files` of `model`.
     fn other_base_by_format(&self, model: &Path, files: &WeightFiles) -> Option<OtherBase> {
-        let is_divided = |(module, layer): (&str, &Layer)| {
-            module.ends_with(AFTER_SCALED_ACTIVATION) && matches!(layer, Layer::Lora(_))
+        let checkpoint = files.checkpoint();
+        let mut divided = checkpoint.into_iter().flat_map(|it| it.divided_modules(files.spec()));
+        let lacks_divisors = |module: &str| {
+            matches!(self.layer(module), Some(Layer::Lora(_)))
+                && !self.input_divisors.0.contains_key(module)
         };
-        let has = |property: fn(&Checkpoint) -> bool| files.checkpoint().is_some_and(property);
-        if self.folder.is_some()
-            && has(Checkpoint::has_divided_weights)
-            && self.layers().any(is_divided)
-        {
+        if self.folder.is_some() && divided.any(|(module, _)| lacks_divisors(&module)) {
             return Some(OtherBase::ScaledActivation);
         }
-        self.other_base_by_name(model, has(Checkpoint::may_be_rescaled))
+        self.other_base_by_name(model, checkpoint.is_some_and(Checkpoint::may_be_rescaled))
     }
 
     /// Judges such an adapter by the name of its base.

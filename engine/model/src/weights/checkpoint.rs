@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
+use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::loading::load_part;
 use fleetune_compute::tensor::slices::first_non_finite;
 use fleetune_spec::model_spec::packed::blocks::{BlockFormat, with_blocks};
@@ -201,11 +202,22 @@ impl Checkpoint {
             && self.formats.values().any(|format| matches!(format, Format::Integers(_)))
     }
 
-    /// Returns whether a weight has the factors by which AWQ divides the activation before it.
-    pub(crate) fn has_divided_weights(&self) -> bool {
-        self.formats
-            .values()
-            .any(|format| matches!(format, Format::Integers(it) if it.is_divided()))
+    /// Iterates over the modules of `spec` whose weights have the factors by which AWQ divides their
+    /// input, each with the name of that tensor.
+    pub(crate) fn divided_modules<'a>(
+        &'a self,
+        spec: &'a ModelSpec,
+    ) -> impl Iterator<Item = (String, &'a str)> {
+        self.formats.keys().filter_map(|name| {
+            let divisors = self.integers(name)?.divisors.as_deref()?;
+            Some((spec.canonical_name(name)?.strip_suffix(".weight")?.to_owned(), divisors))
+        })
+    }
+
+    /// Reads the factors of [`Self::divided_modules`].
+    pub(crate) fn input_divisors(&self, spec: &ModelSpec) -> Result<BTreeMap<String, Tensor>> {
+        let read = |(module, name)| Ok((module, self.shards.read(name)?.flatten_all()?));
+        self.divided_modules(spec).map(read).collect()
     }
 
     /// Returns whether any weight has a format that operations can use without converting it.

@@ -217,6 +217,9 @@ fn an_adapter_knows_the_rows_of_a_short_head() {
     let config = config(&model, "target_modules: [embed_tokens, lm_head]");
     let adapter = Adapter::initialize(model.spec(), config, 1).unwrap();
     assert_eq!(adapter.table_rows().unwrap(), [Some(560), Some(512)]);
+    assert_eq!(adapter.vocabulary_on(model.spec()).unwrap(), 560);
+    let error = adapter.vocabulary_on(base("apertus").spec()).unwrap_err().to_string();
+    assert!(error.contains("vocabularies of 512 and 560"), "{error}");
 }
 
 #[test]

@@ -4,10 +4,10 @@ use serde::Serialize;
 
 use super::copies::is_classifier;
 use super::vllm::{self, MERGE};
-use super::{AdaptedModule, AdapterConfig, AdapterTargets, LintBase, ModuleKind, TargetError};
+use super::{AdapterConfig, AdapterTargets, LintBase, ModuleKind, TargetError};
 use crate::ModelSpec;
 use crate::model_spec::families::config_type;
-use crate::model_spec::packed::{AFTER_SCALED_ACTIVATION, PackedLayout};
+use crate::model_spec::packed::PackedLayout;
 use crate::recipe::{LoraBias, PeftType};
 
 /// Limitation of a program with an adapter, or an option that it needs.
@@ -152,14 +152,6 @@ impl AdapterConfig {
                  its base",
             );
         }
-        let is_divided = |it: &AdaptedModule| it.name.ends_with(AFTER_SCALED_ACTIVATION);
-        let spares_it = || self.layout(model).is_ok_and(|it| !it.modules.iter().any(is_divided));
-        if packed.scales_activations(model) && self.peft_type == PeftType::Lora && !spares_it() {
-            return Some(
-                "it gives LoRA of `dense_4h_to_h` the activations after AWQ's division, and computes \
-                 something else; merge it into its base, or train without that layer",
-            );
-        }
         if vllm::adapts_experts(self) {
             return Some(
                 "LoRA is not applied to the experts of AWQ or GPTQ; merge it into its base, or train \
@@ -174,7 +166,8 @@ impl AdapterConfig {
 }
 
 /// Returns whether `AutoModelForSequenceClassification` of transformers 5.27 takes `model`.
-fn has_classifier(model: &ModelSpec) -> bool {
+#[must_use]
+pub fn has_classifier(model: &ModelSpec) -> bool {
     const TYPES: &str = "gemma gemma2 gemma3 gemma3_text gpt2 gpt_neox gpt_oss llama ministral3 mistral olmo2 \
         olmo3 phi phi3 qwen2 qwen3 qwen3_5 qwen3_5_text qwen3_moe qwen4 qwen4_text smollm3";
     let own = model.features.wrapper.as_deref().unwrap_or_else(|| config_type(model));
@@ -276,19 +269,7 @@ mod tests {
         }
         let awq = base("gpt_oss", json!({"quant_method": "awq"}));
         let scaled = base("gpt_neox", json!({"quant_method": "awq"}));
-        for (target, count) in [("dense_4h_to_h", 2), ("dense", 1)] {
-            let target_modules = TargetModules::Names(vec![target.into()]);
-            let config = AdapterConfig {
-                base_model_name_or_path: Some("base".into()),
-                target_modules,
-                ..AdapterConfig::default()
-            };
-            let messages = messages_on(&config, &scaled);
-            assert!(
-                messages.len() == count && messages[count - 1].contains("scaled activations"),
-                "{messages:?}"
-            );
-        }
+        assert_lints(&[], &scaled, &["scaled activations"]);
         for taken in
             [&gptq(json!({"bits": 8})), &gptq(json!({"desc_act": true, "group_size": -1})), &awq]
         {

@@ -25,7 +25,7 @@ mod vllm;
 
 pub use config::AdapterConfig;
 pub use layout::{AdaptedModule, AdapterLayout};
-pub use lint::{Lint, Reader};
+pub use lint::{Lint, Reader, has_classifier};
 pub use lint_base::LintBase;
 pub use spelling::Spelling;
 pub use targets::{AdapterShape, AdapterTargets, ModuleKind, Pattern};

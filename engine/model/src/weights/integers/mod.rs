@@ -84,7 +84,7 @@ pub(crate) struct Integers {
     /// Name of the tensor of its codes.
     codes: String,
     /// Name of the tensor of its divisors, if it has one.
-    divisors: Option<String>,
+    pub(crate) divisors: Option<String>,
     layout: PackedLayout,
     scheme: IntegerScheme,
     /// `[out, in]`.
@@ -136,12 +136,7 @@ impl Integers {
 
     /// Returns the smallest format of blocks that holds the weight; `None` if only floats do.
     pub(crate) fn format(&self) -> Option<BlockFormat> {
-        BlockFormat::of(self.scheme, self.layout, self.dims).filter(|_| !self.is_divided())
-    }
-
-    /// Returns whether its floats have the factors by which AWQ divides the activation before it.
-    pub(crate) fn is_divided(&self) -> bool {
-        self.divisors.is_some()
+        BlockFormat::of(self.scheme, self.layout, self.dims).filter(|_| self.divisors.is_none())
     }
 
     /// Returns the dtype of the scales, which is that of the weight before quantisation.

@@ -309,6 +309,32 @@ fn the_factors_of_a_scaled_activation_divide_the_next_layer() {
         let found = disk::load(adapter.path()).unwrap().other_base(folder.path(), &mut None);
         assert_eq!(found.unwrap(), expected);
     }
+
+    // PEFT divides the input of A, and a checkpoint keeps every bit.
+    let mut model = crate::Model::load(folder.path()).unwrap();
+    let target_modules = TargetModules::Names(vec!["dense_4h_to_h".into()]);
+    let config = AdapterConfig { r: 2, target_modules, ..AdapterConfig::default() };
+    let new = Adapter::initialize(&predicted, config.clone(), 1).unwrap();
+    let a_of = |adapter: &Adapter| match adapter.layer(NEXT) {
+        Some(crate::adapter::Layer::Lora(layer)) => view(&layer.a).unwrap().to_vec(),
+        other => panic!("{other:?}"),
+    };
+    let own = a_of(&new);
+    model.attach(new).unwrap();
+    crate::save_adapter(adapter.path(), &model, &config).unwrap();
+    for _ in ["as trained", "as a combination writes it"] {
+        let file = crate::read_all(&adapter.path().join("adapter_model.safetensors")).unwrap();
+        let in_file =
+            view(&file["base_model.model.gpt_neox.layers.0.mlp.dense_4h_to_h.lora_A.weight"])
+                .unwrap();
+        let for_peft = own.iter().enumerate().map(|(at, it)| it * divisor(at % 160));
+        assert_eq!(in_file.to_vec(), Vec::from_iter(for_peft));
+        let read = disk::load(adapter.path()).unwrap();
+        assert_eq!(a_of(&read), own);
+        assert_eq!(read.other_base(folder.path(), &mut None).unwrap(), None);
+        disk::load_shapes(adapter.path()).unwrap();
+        disk::write(adapter.path(), &read).unwrap();
+    }
 }
 
 #[test]
