@@ -73,6 +73,9 @@ pub struct ModelCard {
     /// Whether its rows had images.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_images: bool,
+    /// Whether it is a reward model of a family for which transformers has no sequence classifier.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_classifier: bool,
     /// Inputs of its own stage. Those of a merge are its parents.
     pub(crate) links: Vec<Link>,
     /// Earlier stages, each after those that it used.

@@ -336,7 +336,7 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
         note(link, job.lineage.as_ref().and_then(|it| it.parents.first().copied()));
     } else if let Ok(recipe) = serde_json::from_str::<Recipe>(&job.recipe_json) {
         // A later version's recipe does not parse, and which of its keys are private is unknown.
-        card = ModelCard::of_training(&recipe, &job.inputs);
+        card = ModelCard::of_training(&recipe, &job.inputs).with_architecture(&job.model);
         for reference in references(&recipe, &job.inputs) {
             if reference.link.is_result {
                 note(reference.link, job_number_in(&reference.name));

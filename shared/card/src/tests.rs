@@ -27,6 +27,22 @@ fn recipe_in(text: &str) -> &str {
 }
 
 #[test]
+fn a_reward_model_has_a_program_only_if_transformers_has_its_class() {
+    for (family, has_class) in [("gpt_neox", true), ("apertus", false)] {
+        let path = format!("../../tests/fixtures/families/{family}/model/config.json");
+        let config = std::fs::read_to_string(path).unwrap();
+        let model = fleetune_shared::ModelSpec::from_hf_config(&config).unwrap();
+        let text = |task: &str| {
+            let recipe = format!("model_name_or_path: m\ndataset_name: d\ntask: {task}");
+            card(&recipe, &[]).with_architecture(&model).markdown()
+        };
+        assert_eq!(text("reward").contains("AutoModelForSequenceClassification"), has_class);
+        assert_eq!(text("reward").contains("Only Fleetune runs"), !has_class);
+        assert!(text("sft").contains("AutoModelForCausalLM"));
+    }
+}
+
+#[test]
 fn a_recipe_names_the_step_that_validation_chose() {
     let text = |keys: &str| {
         let recipe = format!("model_name_or_path: m\ndataset_name: d\neval_dataset: e\n{keys}");

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::input_names::is_image_folder_rows;
 use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::peft::has_classifier;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
-use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics, TrainSummary};
+use fleetune_shared::{
+    Input, InputSlot, ModelSpec, Recipe, ResultScores, StepMetrics, TrainSummary,
+};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};
 use crate::recipe::{assumes_lines, public_recipe};
@@ -32,6 +35,12 @@ impl ModelCard {
             has_images: recipe.vision().is_some() || JobInputs(inputs).has(InputKind::ImagePack),
             ..Self::default()
         }
+    }
+
+    /// Records what the architecture of the trained `model` means for loading the result.
+    #[must_use]
+    pub fn with_architecture(self, model: &ModelSpec) -> Self {
+        Self { lacks_classifier: self.scores_texts() && !has_classifier(model), ..self }
     }
 
     /// Records the rows that a run with these `inputs` has counted, and the program that trained.

@@ -10,6 +10,8 @@ use crate::quoting::{quoted, yaml_block};
 
 const IMAGE_FLAG: &str = "--image your-image.png";
 const AS_THIS_TEXT: &str = "The model continues this text, without a chat template:";
+const WITHOUT_CLASSIFIER: &str = "Only Fleetune runs this reward model, because transformers has \
+    no sequence classifier for its family.";
 const WITH_TOOLS: &str = "It calls tools, whose schemas are `tools` in `prompt_format.json`. Run each \
     call, append it and a message with the role `tool` and its result, and ask again.";
 
@@ -35,6 +37,7 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
         lines.extend(asking.iter().flat_map(|it| it.python(card)));
         parts.push(format!("```python\n{}\n```", lines.join("\n")));
     }
+    parts.extend(card.lacks_classifier.then(|| WITHOUT_CLASSIFIER.to_owned()));
     parts.extend(card.has_images.then(|| image_settings(card)));
     if card.is_scripted() {
         parts.push(
@@ -82,8 +85,12 @@ fn image_settings(card: &ModelCard) -> String {
     )
 }
 
-/// Returns the program that loads the result; `None` if its base is unknown or a GGUF file.
+/// Returns the program that loads the result; `None` if its base is unknown or a GGUF file, or if
+/// transformers has no class for it.
 fn python(card: &ModelCard) -> Option<Vec<String>> {
+    if card.lacks_classifier {
+        return None;
+    }
     let usual =
         if card.has_images { "AutoModelForImageTextToText" } else { "AutoModelForCausalLM" };
     let (class, labels) = match card.scores_texts() {

@@ -138,6 +138,7 @@ impl Train {
         // The files are hashed while the trainer starts, since they may change during a long run.
         let mut recipe = planned.recipe.clone();
         let stages = block_on_to_the_end(EarlierStages::read(context, &disk.folder, &recipe))?;
+        let architecture = planned.spec.clone();
         let hashing =
             recipe.kind().trains().then(|| std::thread::spawn(move || planned.hashed_inputs()));
         let summary = folder.write(&context.output, || {
@@ -165,8 +166,9 @@ impl Train {
         if let Some(hashing) = hashing {
             let inputs = hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let card = inputs.and_then(|inputs| {
-                let mut card =
-                    ModelCard::of_training(&recipe, &inputs).with_scores(scores.clone(), &steps);
+                let mut card = ModelCard::of_training(&recipe, &inputs)
+                    .with_architecture(&architecture)
+                    .with_scores(scores.clone(), &steps);
                 card.set_summary(&summary, &inputs);
                 card.set_warnings(check.warnings.clone());
                 stages.add_to(&mut card, &recipe, &inputs);
