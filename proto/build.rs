@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "serving",
         "loops",
         "values",
+        "workers",
     ]
     .map(|f| format!("proto/fleetune/v1/{f}.proto"));
     for file in &files {

@@ -38,6 +38,7 @@ mod oom_kills;
 mod order;
 mod outbox;
 pub mod owner;
+mod peers;
 pub mod preflight;
 pub mod probe;
 mod reservations;

@@ -50,6 +50,7 @@ pub async fn train_locally(
         inputs: None,
         may_lack_sandbox: true,
         hashes: KnownHashes::default(),
+        role: None,
         work: OrderedWork::Train(Box::new(order)),
     };
     let file = tempfile::NamedTempFile::new()?;

@@ -41,7 +41,18 @@ pub(crate) struct Order {
     /// Hashes of the model's files that the agent has verified.
     #[serde(default)]
     pub(crate) hashes: KnownHashes,
+    /// Present if the trainer has [pipes](crate::peers::pipes) to the other trainers of its job.
+    #[serde(default)]
+    pub(crate) role: Option<TrainerRole>,
     pub(crate) work: OrderedWork,
+}
+
+/// Part of a trainer in a training on several GPUs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TrainerRole {
+    Lead,
+    Worker,
 }
 
 impl Order {

@@ -54,6 +54,7 @@ pub async fn preflight_confined(
         inputs: Some(root.to_owned()),
         may_lack_sandbox,
         hashes: KnownHashes::default(),
+        role: None,
         work: OrderedWork::Preflight { jobs, out: out.clone() },
     };
     // The order of a sweep has megabytes.

@@ -29,7 +29,9 @@ use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
 use fleetune_shared::host_link::HostLink;
 use fleetune_shared::reward_permissions::without_commands;
-use fleetune_shared::{Availability, ByteSize, Device, FailureKind, Offer, RewardPermissions};
+use fleetune_shared::{
+    Availability, ByteSize, Device, FailureKind, LinkServer, Offer, RewardPermissions,
+};
 use fleetune_train::host_memory;
 use fleetune_train::locked_memory::has_whole_machine;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -50,6 +52,7 @@ use crate::location::location_of;
 use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
 use crate::owner::{self, GpuStatus, HostPressure};
+use crate::peers::Switch;
 use crate::probe::Probe;
 use crate::reservations::Reservations;
 use crate::roster::Roster;
@@ -79,6 +82,7 @@ pub(crate) struct Member {
     pub(crate) has_joined: bool,
     pub(crate) cache: Arc<Cache>,
     pub(crate) host_pressure: HostPressure,
+    pub(crate) switch: Arc<Switch>,
     /// Absent for a permanent agent.
     pub(crate) allocation: Option<Arc<Allocation>>,
 }
@@ -88,8 +92,18 @@ pub(crate) async fn run(
     member: Member,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let Member { settings, folder, root, probe, key, has_joined, cache, host_pressure, allocation } =
-        member;
+    let Member {
+        settings,
+        folder,
+        root,
+        probe,
+        key,
+        has_joined,
+        cache,
+        host_pressure,
+        switch,
+        allocation,
+    } = member;
     if let Some(allocation) = &allocation {
         // The check of the GPU can take minutes.
         allocation.restart(StdInstant::now());
@@ -135,9 +149,18 @@ pub(crate) async fn run(
     let leftovers = folder.sweep()?;
     let reservations = Reservations::default();
     let share = match &settings.share {
-        Some(share) => Some(Share::open(share, &client, Arc::clone(&cache), credentials).await?),
+        Some(share) => Some(
+            Share::open(share, &client, (Arc::clone(&cache), Arc::clone(&switch)), credentials)
+                .await?,
+        ),
         None => None,
     };
+    if let Some(share) = &share {
+        switch.set_server(LinkServer {
+            address: share.address().into(),
+            agent: settings.name.clone(),
+        });
+    }
     let reward_python = working_sandbox(settings.reward_python, folder.root().into()).await;
     let compile_cache = CompileCache::of(&root);
     let name = settings.name.clone();
@@ -149,6 +172,7 @@ pub(crate) async fn run(
         cache,
         client: transfers,
         tunnels,
+        switch,
         device: probe.device(),
         gpu_uuid: probe.gpu_uuid().map(str::to_owned),
         compile_cache,
@@ -313,6 +337,7 @@ impl Session {
         offer.trains_online = true;
         offer.allowed_rewards = self.context.allowed_rewards.clone();
         offer.share = self.share.as_ref().map(|share| share.address().to_owned());
+        offer.worker_links = Some(self.context.switch.offer());
         if self.closing.is_some() {
             offer.vram_bytes_foreign = offer.gpu.vram_bytes_total;
         }
@@ -428,6 +453,7 @@ impl Session {
                 }
             }
             Down::Ack(ack) => self.on_ack(ack),
+            Down::Peers(peers) => self.context.switch.set_peers(peers),
         }
     }
 
@@ -719,6 +745,7 @@ fn read_start(start: v1::Start) -> Result<Start, ConvertError> {
         vram_bytes_limit: ByteSize(start.vram_bytes_limit),
         vram_bytes_budget: start.vram_bytes_budget.map(ByteSize),
         pause_at: start.pause_at,
+        is_training_worker: start.is_training_worker,
         sources: start.sources.iter().map(source).collect::<Result<_, _>>()?,
     })
 }

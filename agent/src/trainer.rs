@@ -35,7 +35,8 @@ use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
 use fleetune_system::memory::{DataLimit, prefer_for_oom_kill};
 use fleetune_train::Observer;
-use fleetune_train::run::train_with;
+use fleetune_train::links::Links;
+use fleetune_train::run::{train_with, work};
 use fleetune_train::tasks::job::evaluate_with_cache;
 use fleetune_train::tasks::options::{set_streaming, set_toolbox};
 use nix::sys::signal::{SigSet, Signal};
@@ -45,8 +46,9 @@ use serde_json::{Map, Value};
 use crate::isolation::isolate;
 use crate::order::{
     BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
-    ScoresReply, ScoresRequest, TOOLS, ToolsReply, write_request,
+    ScoresReply, ScoresRequest, TOOLS, ToolsReply, TrainerRole, write_request,
 };
+use crate::peers::pipes::TrainerEnds;
 use crate::rlimits::set_limits;
 use crate::server::serve;
 use crate::{loop_socket, memory_advice, tool_pipe};
@@ -87,6 +89,11 @@ pub fn run_child(order_file: &Path) -> ExitCode {
             known::spool_in(writable);
         }
     }
+    let pipe_fault = |error| format!("the pipes to the job's other trainers: {error}");
+    let pipes = match order.role.map(|_| TrainerEnds::open()).transpose() {
+        Ok(pipes) => pipes,
+        Err(error) => return observer.fail(FailureKind::Machine, pipe_fault(error)),
+    };
     let uses_gpu = !matches!(order.work, OrderedWork::Preflight { .. });
     if let Some(folders) = &order.folders
         && let Err(why) = isolate(order.inputs.as_deref(), folders, uses_gpu)
@@ -95,6 +102,11 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         let message = format!("the machine has no sandbox for other people's files, as {why}");
         return observer.fail(FailureKind::Machine, message);
     }
+    // Only threads that start after the isolation have it.
+    observer.links = match pipes.map(TrainerEnds::into_links).transpose() {
+        Ok(links) => links,
+        Err(error) => return observer.fail(FailureKind::Machine, pipe_fault(error)),
+    };
     thread::spawn(report_progress);
     // A server and a loop read stdin themselves.
     if !matches!(order.work, OrderedWork::Serve(_) | OrderedWork::Loop(_)) {
@@ -213,7 +225,10 @@ fn execute(
     match &order.work {
         OrderedWork::Train(training) => {
             let tools = toolbox(&training.recipe, tool_replies)?;
-            train_with(training, &order.hashes, tools.as_ref(), observer)
+            match observer.links.take_if(|_| order.role == Some(TrainerRole::Worker)) {
+                Some(links) => Err(work(training, links, tools.as_ref(), observer)),
+                None => train_with(training, &order.hashes, tools.as_ref(), observer),
+            }
         }
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
         OrderedWork::Eval { order: evaluation, options, cache, streamed_blocks } => {
@@ -259,6 +274,7 @@ struct StdoutObserver {
     epoch: f64,
     reward_metrics: BTreeMap<String, f64>,
     grammars: SchemaGrammars,
+    links: Option<Links>,
 }
 
 impl StdoutObserver {
@@ -271,6 +287,7 @@ impl StdoutObserver {
             epoch: 0.0,
             reward_metrics: BTreeMap::new(),
             grammars: SchemaGrammars::default(),
+            links: None,
         }
     }
 
@@ -385,6 +402,10 @@ impl Observer for StdoutObserver {
         request: &RewardRequest,
     ) -> fleetune_compute::Result<Option<Vec<Scores>>> {
         self.ask(request, ScorerRole::Metric)
+    }
+
+    fn links(&mut self) -> Option<Links> {
+        self.links.take()
     }
 
     fn set_epoch(&mut self, epoch: f64) {

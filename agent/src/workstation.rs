@@ -17,6 +17,7 @@ use crate::folder::DataFolder;
 use crate::gpu_choice::{GpuChoice, GpuSelection, VISIBLE_DEVICES, as_cuda_counts, cuda_gpus};
 use crate::membership::has_joined;
 use crate::owner::HostPressure;
+use crate::peers::Switch;
 use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
 use crate::roster::Roster;
 use crate::session::{self, Member};
@@ -54,7 +55,7 @@ pub async fn run_in(
     let compiled = CompileCache::of(root.root());
     let kept = kept_numbering(&settings)?;
     let explain = |error| with_remedy(error, &settings);
-    let host_pressure = HostPressure::default();
+    let (host_pressure, switch) = (HostPressure::default(), Switch::new());
     let Some(selection) = &settings.workstation else {
         let probe =
             Probe::open(&settings.gpu, &settings.program, Some(&compiled)).map_err(explain)?;
@@ -67,6 +68,7 @@ pub async fn run_in(
             key,
             has_joined,
             host_pressure,
+            switch,
             cache,
             allocation,
         };
@@ -90,6 +92,7 @@ pub async fn run_in(
             probe,
             key: key.clone(),
             host_pressure: host_pressure.clone(),
+            switch: Arc::clone(&switch),
             has_joined,
             cache: Arc::clone(&cache),
             allocation: allocation.clone(),

@@ -128,10 +128,15 @@ impl Coordinator {
         self.state(|state| self.journal.note_resumed_parts(state, id, from, self.clock.now_ms()));
     }
 
-    /// Notes why an attempt waits. The wait of a worker is shown as that of its job.
+    /// Notes why an attempt waits. The wait of a worker is shown as that of its job, unless the job has a GPU
+    /// of its own.
     pub(crate) fn note_wait(&self, attempt: (JobId, fleetune_shared::Attempt), text: &str) {
-        let whole =
-            self.state(|state| state.job_of_worker(attempt.0).map(|it| (it.id, it.attempt)));
+        let whole = self.state(|state| {
+            state
+                .job_of_worker(attempt.0)
+                .filter(|it| it.lease().is_none())
+                .map(|it| (it.id, it.attempt))
+        });
         self.waits.record(whole.unwrap_or(attempt), text, std::time::Instant::now());
     }
 

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Availability, BlobHash, ByteSize, Device, Gpu, GpuOffer, RewardPermissions};
+use crate::{
+    AgentName, Availability, BlobHash, ByteSize, Device, Gpu, GpuOffer, RewardPermissions,
+};
 
 /// Resources that an agent offers at the moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -50,6 +52,37 @@ pub struct Offer {
     /// any permission.
     #[serde(default, skip_serializing_if = "RewardPermissions::is_empty")]
     pub allowed_rewards: RewardPermissions,
+    /// `worker_links.process`, `worker_links.server`: How a training on several GPUs reaches this one;
+    /// absent before version 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "serde_json::Value")]
+    pub worker_links: Option<WorkerLinks>,
+}
+
+/// How the trainers of a job reach its worker on an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerLinks {
+    /// Number that the agents of one process have in common.
+    pub process: u64,
+    /// `None` if sharing is disabled.
+    pub server: Option<LinkServer>,
+}
+
+/// The server of a process, which its first agent runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkServer {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// The agent whose certificate it has.
+    pub agent: AgentName,
+}
+
+impl WorkerLinks {
+    /// Returns whether a trainer on an agent with the links `other` can open a link to this agent.
+    #[must_use]
+    pub fn is_reached_from(&self, other: Option<&Self>) -> bool {
+        other.is_some_and(|other| self.server.is_some() || self.process == other.process)
+    }
 }
 
 impl Offer {
@@ -69,6 +102,7 @@ impl Offer {
             serves: false,
             trains_online: false,
             allowed_rewards: RewardPermissions::default(),
+            worker_links: None,
         }
     }
 

@@ -103,7 +103,7 @@ pub use availability::{Availability, OwnerActivity, format_duration};
 pub use estimate::{Estimate, EstimatePart, MERGE_PROMPT_TOKENS};
 pub use event::{BestEvaluation, RewardProgress, StepMetrics, TrainSummary, TrainerEvent};
 pub use fleetune_spec::*;
-pub use gpu::Offer;
+pub use gpu::{LinkServer, Offer, WorkerLinks};
 pub use gpu_family::GpuFamily;
 pub use gpu_time::{Day, UsageFilter, UsageReport, UsageRow};
 pub use history::{

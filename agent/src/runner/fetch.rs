@@ -27,7 +27,7 @@ use super::{AttemptReporter, RunnerContext};
 use crate::blocking::blocking;
 use crate::cache::{CacheError, LARGE_BYTES_MIN};
 use crate::isolation::sandbox;
-use crate::order::{Order, OrderedWork};
+use crate::order::{Order, OrderedWork, TrainerRole};
 
 /// Request of the coordinator to start an attempt.
 #[derive(Clone, Debug)]
@@ -39,6 +39,8 @@ pub(crate) struct Start {
     pub(crate) vram_bytes_budget: Option<ByteSize>,
     /// Part of the run after which the trainer pauses.
     pub(crate) pause_at: Option<f64>,
+    /// Whether the trainer only computes rows for that of another agent.
+    pub(crate) is_training_worker: bool,
     /// Other agents that have some of the inputs.
     pub(crate) sources: Vec<Source>,
 }
@@ -64,6 +66,12 @@ impl Start {
     /// Returns the GPU memory for which the trainer plans.
     fn budget(&self) -> ByteSize {
         self.vram_bytes_budget.unwrap_or(self.vram_bytes_limit)
+    }
+
+    /// Returns the part of its trainer in a training on several GPUs.
+    pub(super) fn role(&self) -> Option<TrainerRole> {
+        let role = if self.is_training_worker { TrainerRole::Worker } else { TrainerRole::Lead };
+        self.spec.recipe()?.trains_with_workers().then_some(role)
     }
 
     /// Returns the kind of the job's result.
@@ -113,6 +121,7 @@ impl Start {
             inputs: Some(workspace.root().to_owned()),
             may_lack_sandbox: sandbox().is_err(),
             hashes: model_hashes(&job, device),
+            role: self.role(),
             work,
         };
         let path = workspace.path("order.json");
@@ -399,6 +408,7 @@ mod tests {
                 vram_bytes_limit: ByteSize(gib * GIB),
                 vram_bytes_budget: None,
                 pause_at: None,
+                is_training_worker: false,
                 sources: Vec::new(),
             };
             let host = start.host_memory(device);

@@ -56,6 +56,7 @@ use crate::blocking::blocking;
 use crate::cache::Cache;
 use crate::compile_cache::{CACHE_PATH, CompileCache};
 use crate::fleet_models::FleetModels;
+use crate::peers::{Switch, pipes};
 use crate::reservations::Reservations;
 use adapter_folders::AdapterFolders;
 use host_start::{ends_start, lack_at_start};
@@ -85,6 +86,7 @@ pub(crate) struct RunnerContext {
     pub(crate) client: fleetune_proto::client::Client,
     /// Connection for the tunnels of servers, whose answers must not wait for transfers.
     pub(crate) tunnels: fleetune_proto::client::Client,
+    pub(crate) switch: Arc<Switch>,
     pub(crate) device: Device,
     pub(crate) gpu_uuid: Option<String>,
     pub(crate) bans: Bans,
@@ -310,13 +312,28 @@ impl Attempt {
             (CRASHED_KERNELS, self.context.crashed_kernels.join(",").into()),
             (CACHE_PATH, self.workspace.compile_cache().into()),
         ];
-        let process = match Process::start_with(&launch, stdin, variables).await {
-            Ok(process) => self.process.insert(process),
+        let (switch, client) = (&self.context.switch, &self.context.client);
+        let carried = start
+            .role()
+            .map(|_| pipes::for_attempt(Arc::clone(switch), self.reporter.id, client.clone()));
+        let (pipes, _links) = match carried.transpose() {
+            Ok(carried) => carried.unzip(),
             Err(error) => {
-                let message = format!("starting {}: {error}", self.context.program.display());
-                return Stage::Failing(FailureKind::Machine, message);
+                return Stage::Failing(
+                    FailureKind::Machine,
+                    format!("the trainer's pipes: {error}"),
+                );
             }
         };
+        let process =
+            match Process::start_with(&launch, (stdin, pipes.unwrap_or_default()), variables).await
+            {
+                Ok(process) => self.process.insert(process),
+                Err(error) => {
+                    let message = format!("starting {}: {error}", self.context.program.display());
+                    return Stage::Failing(FailureKind::Machine, message);
+                }
+            };
         reservation.set_pid(process.pid());
         if let Err(error) = self.workspace.record_trainer_pid(process.pid()) {
             let message = format!("{}: {error}", self.workspace.root().display());

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
+use command_fds::{CommandFdExt, FdMapping};
 use fleetune_compute::gpu::crashes::{CRASHED_KERNELS, crashed_kernels};
 use fleetune_shared::{FailureKind, TrainerEvent};
 use fleetune_system::is_main_thread;
@@ -57,18 +58,21 @@ impl Process {
     /// Starts a trainer that bans the crashed kernels which this process knows.
     pub(crate) async fn start(launch: &Launch<'_>) -> io::Result<Self> {
         let variables = vec![(CRASHED_KERNELS, crashed_kernels().join(",").into())];
-        Self::start_with(launch, Stdio::piped(), variables).await
+        Self::start_with(launch, (Stdio::piped(), Vec::new()), variables).await
     }
 
-    /// Starts a trainer with further `variables` and its own `stdin`. Unless that is a pipe,
+    /// Starts a trainer with further `variables` and `descriptors`, and its own `stdin`. Unless that is a pipe,
     /// [`Self::request_stop`] does nothing.
     pub(super) async fn start_with(
         launch: &Launch<'_>,
-        stdin: Stdio,
+        (stdin, descriptors): (Stdio, Vec<FdMapping>),
         variables: Vec<(&str, OsString)>,
     ) -> io::Result<Self> {
         let mut command = Command::new(launch.program);
         command.envs(variables);
+        if !descriptors.is_empty() {
+            command.fd_mappings(descriptors).map_err(io::Error::other)?;
+        }
         Self::run(command, launch, stdin).await
     }
 

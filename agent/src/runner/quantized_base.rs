@@ -94,6 +94,7 @@ impl<'a> QuantizedBase<'a> {
             inputs: Some(folder.to_owned()),
             may_lack_sandbox: sandbox().is_err(),
             hashes: KnownHashes::default(),
+            role: None,
             work: OrderedWork::Quantize { model, how, out: out.join(FILE) },
         };
         fs::create_dir_all(&out).and_then(|()| order.write(&path)).map_err(io)?;

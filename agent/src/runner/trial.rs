@@ -147,6 +147,7 @@ fn start(files: &[(InputRole, &str, &[u8])], device: Device) -> Result<Start, Bo
         spec: JobSpec { estimates, ..JobSpec::new("trial".into(), work, inputs, model) },
         checkpoint: None,
         pause_at: None,
+        is_training_worker: false,
         sources: Vec::new(),
     })
 }

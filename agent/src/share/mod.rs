@@ -1,4 +1,5 @@
-//! Server that sends cached blobs to other agents, if the owner enabled it.
+//! Server that sends cached blobs to other agents, if the owner enabled it. It also takes their links to
+//! [workers].
 //!
 //! ```text
 //!   other agents ── blob hash ──▶ share ──▶ cache
@@ -9,6 +10,7 @@
 //! while the owner uses the GPU.
 
 mod peer;
+mod workers;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
@@ -22,6 +24,7 @@ use fleetune_proto::connections::is_of_own_account;
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};
+use fleetune_proto::v1::workers_server::WorkersServer;
 use fleetune_proto::{Client, ConnectionLimits, Incoming};
 use fleetune_shared::BlobHash;
 use nix::sys::resource::{Resource, getrlimit};
@@ -36,8 +39,11 @@ use tracing::{error, info, warn};
 
 use crate::AgentError;
 use crate::cache::Cache;
+use crate::frames::MESSAGE_BYTES_MAX;
+use crate::peers::Switch;
 use crate::settings::ShareSettings;
 use peer::Peer;
+use workers::WorkerServer;
 
 /// Maximum number of concurrent transfers. Further clients must retry. The limit is low, because a
 /// workstation's network is slower than a server's.
@@ -57,7 +63,7 @@ impl Share {
     pub(crate) async fn open(
         settings: &ShareSettings,
         coordinator: &Client,
-        cache: Arc<Cache>,
+        (cache, switch): (Arc<Cache>, Arc<Switch>),
         credentials: Option<watch::Receiver<Credentials>>,
     ) -> Result<Self, AgentError> {
         let address = settings.listen;
@@ -73,10 +79,15 @@ impl Share {
         let limits = ConnectionLimits::for_file_limit(files);
         let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
         let service = BlobServer { cache, transfers, coordinator: coordinator.clone() };
+        let workers = WorkerServer {
+            switch,
+            coordinator: coordinator.clone(),
+            restarts: watch::Sender::new(()),
+        };
         let listener = listener.into_std().map_err(fail)?;
         let server = tokio::spawn(async move {
             // Jobs do not depend on this server.
-            if let Err(error) = serve(&listener, limits, &service, credentials).await {
+            if let Err(error) = serve(&listener, limits, (&service, &workers), credentials).await {
                 error!("sharing has ended: {error}");
             }
         });
@@ -93,7 +104,7 @@ impl Share {
 async fn serve(
     listener: &std::net::TcpListener,
     limits: ConnectionLimits,
-    service: &BlobServer,
+    (service, workers): (&BlobServer, &WorkerServer),
     mut credentials: Option<watch::Receiver<Credentials>>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     loop {
@@ -112,6 +123,7 @@ async fn serve(
             if !changed {
                 std::future::pending::<()>().await;
             }
+            workers.restarts.send_replace(());
         };
         let incoming = Incoming::new(TcpListener::from_std(listener.try_clone()?)?, limits);
         // A connection whose account is unknown is closed too, and its agent asks the coordinator.
@@ -123,6 +135,9 @@ async fn serve(
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(20)))
             .add_service(BlobsServer::new(service.clone()))
+            .add_service(
+                WorkersServer::new(workers.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
+            )
             .serve_with_incoming_shutdown(incoming, renewed)
             .await;
         served?;

@@ -40,6 +40,11 @@ impl Peer {
         peer.require_admitted().await.map(|()| peer)
     }
 
+    /// Returns the agent that its certificate names.
+    pub(super) fn agent(&self) -> Option<&AgentName> {
+        self.certificate.as_ref().map(|(agent, _)| agent)
+    }
+
     /// Returns an error unless the coordinator has just confirmed the admission.
     pub(super) async fn require_admitted(&self) -> Result<(), Status> {
         let Some((agent, admission)) = &self.certificate else { return Ok(()) };

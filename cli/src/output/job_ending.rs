@@ -4,7 +4,7 @@ use fleetune_shared::Weights;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::view::{JobPhase, JobView};
 
-use super::{quantity, sanitize_line, uses_idle_gpus};
+use super::{generates_in_parts, quantity, sanitize_line};
 
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
@@ -54,7 +54,7 @@ pub(super) fn stop_fact(job: &JobView) -> Option<String> {
 /// Describes what has become of a job that was asked to stop and keep `asked`.
 pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
     let id = job.id;
-    let has_saved = has_saved_step(job) || (job.checkpoint.is_some() && uses_idle_gpus(job));
+    let has_saved = has_saved_step(job) || (job.checkpoint.is_some() && generates_in_parts(job));
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
         (JobPhase::Succeeded, Some(_), Some((summary, _))) if job.kind().makes_rows() => format!(
             "job {id} has stopped after {}; its result has {}",

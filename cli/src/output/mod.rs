@@ -93,7 +93,7 @@ pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use fleetune_card::yaml_line;
 pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
-pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
+pub(crate) use idle_gpus::{attempts_may_overlap, generates_in_parts};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{
     JobCard, JobHistory, first_answer, first_samples, job_json, local_run_card, shown_recipe,

@@ -107,7 +107,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         _ => None,
     };
     let (artifact, lineage) = result(job);
-    let shown = context.state().workers_of(job.id).next().unwrap_or(job);
+    let shown = context.state().shown_trainer(job);
     let agent = placed_on(shown).cloned();
     JobView {
         name: job.spec.name.clone(),
@@ -157,7 +157,7 @@ pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
 
 /// Returns a job summary without the reason it waits.
 pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
-    let shown = context.state().workers_of(job.id).next().unwrap_or(job);
+    let shown = context.state().shown_trainer(job);
     let agent = placed_on(shown).cloned();
     let recipe = job.spec.training();
     let mut summary = JobSummary {

@@ -86,6 +86,8 @@ fn start(
         vram_bytes_limit: lease.vram_bytes.0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
+        is_training_worker: state.whole_job(id) != id
+            && spec.recipe().is_some_and(|it| it.trains_with_workers()),
         point: Some(history::to_wire(state.point())),
         sources: sources(state, liveness, job, agent).iter().map(to_json).collect(),
     })

@@ -37,7 +37,7 @@ fn result(
     else {
         return Ok(None);
     };
-    if job.spec.common().recipe().is_some_and(Recipe::uses_idle_gpus) {
+    if job.spec.common().recipe().is_some_and(Recipe::generates_in_parts) {
         let totals = workers::totals(coordinator, job, now_ms)?.summary;
         return Ok(job.stop_result(totals.clone(), &totals));
     }

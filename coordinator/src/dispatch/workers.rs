@@ -1,4 +1,4 @@
-//! Decisions of the leader about generation on several GPUs.
+//! Decisions of the leader about jobs on several GPUs.
 
 use std::sync::Arc;
 
@@ -21,9 +21,6 @@ pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
     let moves_jobs = moves::are_on(coordinator);
     let next = coordinator.state(|state| {
-        if !state.has_job_on_several_gpus() {
-            return None;
-        }
         let liveness = coordinator.sessions.liveness();
         let (command, change) = next_change(state, &liveness, paces, &step_of, moves_jobs, now_ms)?;
         // A worker may end with the change, so its line is made before.
@@ -39,10 +36,15 @@ pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms
 
 /// Returns the job that a change takes a GPU from, with a line for its log.
 fn line_about(state: &State, change: &WorkerChange, at_ms: u64) -> Option<(JobId, LogLine)> {
-    let WorkerChange::Shorten { worker, .. } = change else { return None };
+    let (WorkerChange::Shorten { worker, .. } | WorkerChange::Leave { worker }) = change else {
+        return None;
+    };
     let worker = state.job(*worker)?;
     let (attempt, agent) = (worker.attempt, worker.agent()?);
-    let text = format!("attempt {attempt} on `{agent}` ends early, to leave the GPU to other work");
+    let text = match change {
+        WorkerChange::Leave { .. } => format!("the job leaves `{agent}` to other work"),
+        _ => format!("attempt {attempt} on `{agent}` ends early, to leave the GPU to other work"),
+    };
     Some((state.whole_job(worker.id), LogLine { attempt, at_ms, text }))
 }
 

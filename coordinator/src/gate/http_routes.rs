@@ -101,7 +101,7 @@ An [incident](json.md#history-of-agents) has `at_ms`, `kind`, `message` and `job
 The reply has `jobs`, each with its `metrics`; `total`; `next`; all `tags`; and in `metrics` the
 goal of each metric.
 Each job has the name of the `pipeline` that has started it, or `null`.
-A generation with `use_idle_gpus` has `agents`: those that work on it, or after its end those that did.
+A job with `use_idle_gpus` has `agents`: those that work on it, or after its end those that did.
 The query takes these keys:
 
 - `phase`: one phase.

@@ -13,6 +13,7 @@ use fleetune_proto::protocol::version_in;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
+use fleetune_scheduler::state::training_workers::Trainer;
 use fleetune_scheduler::state::transitions::temporary::after_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer, Samples};
@@ -353,6 +354,7 @@ impl SessionTask {
                 if let Some(telemetry) = telemetry {
                     sessions.record_telemetry(&self.session, telemetry.try_into()?);
                 }
+                self.send_peers();
                 self.renew_offer(offer).await
             }
             Incoming::Report(report) => {
@@ -394,6 +396,26 @@ impl SessionTask {
             }
             Incoming::Log(line) => self.log(line, false).await,
             Incoming::ResentLog(line) => self.log(line, true).await,
+        }
+    }
+
+    /// Tells each trainer of a training on several GPUs which others it may have links to.
+    fn send_peers(&self) {
+        let agent = &self.session.agent;
+        let peer = |Trainer { job, agent }: Trainer<'_>| v1::PeerTrainer {
+            job: job.0,
+            agent: agent.name.to_string(),
+            server: agent.offer.worker_links.clone().and_then(|it| it.server).map(Into::into),
+        };
+        let lists = self.coordinator.state(|state| {
+            Vec::from_iter(state.peers_on(agent).map(|(job, peers)| v1::PeerTrainers {
+                job: job.id.0,
+                attempt: job.attempt.0,
+                peers: peers.into_iter().map(peer).collect(),
+            }))
+        });
+        for peers in lists {
+            self.coordinator.sessions.send(agent, v1::coordinator_message::Message::Peers(peers));
         }
     }
 

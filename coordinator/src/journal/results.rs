@@ -7,6 +7,7 @@ use std::path::Path;
 
 use fleetune_blobs::AtomicFile;
 use fleetune_scheduler::state::Job;
+use fleetune_scheduler::state::workers::is_worker_id;
 use fleetune_shared::JobId;
 
 use super::{Journal, RESULT};
@@ -33,7 +34,7 @@ impl Journal {
     /// file.
     pub(crate) fn results(&self) -> (Vec<Job>, JobId) {
         let (mut jobs, mut highest) = (Vec::new(), JobId(0));
-        for (job, rest, entry) in self.files() {
+        for (job, rest, entry) in self.files().filter(|(job, ..)| !is_worker_id(*job)) {
             highest = highest.max(job);
             if rest == RESULT {
                 let read = fs::read(entry.path()).map_err(|error| error.to_string());

@@ -242,12 +242,13 @@ fn check_annotations(submission: &Submission, annotations: &[Annotation]) -> Res
         .map_err(|why| Error::Invalid(why.to_string()))
 }
 
-/// Checks that `spec` gives the same rows as the job that it resumes, if either has `use_idle_gpus`. No
-/// trainer gets the checkpoint of such a job, so none compares the inputs.
+/// Checks that `spec` gives the same rows as the job that it resumes, if either is a generation
+/// with `use_idle_gpus`. No trainer gets the checkpoint of such a job, so none compares the inputs.
 fn check_same_parts(earlier: &Job, spec: &JobSpec) -> Result<(), Error> {
     let (id, then) = (earlier.id, earlier.attempt_spec());
     let recipes = then.recipe().zip(spec.recipe());
-    let Some((before, now)) = recipes.filter(|(a, b)| a.uses_idle_gpus() || b.uses_idle_gpus())
+    let Some((before, now)) =
+        recipes.filter(|(a, b)| a.generates_in_parts() || b.generates_in_parts())
     else {
         return Ok(());
     };

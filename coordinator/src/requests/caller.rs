@@ -331,15 +331,7 @@ impl Caller {
     }
 }
 
-/// Returns the job that a request names. Users see a job on several GPUs as one, so the number of
-/// one of its workers is an error.
+/// Returns the job that a request names. Users see a job on several GPUs as one, so no worker counts.
 pub(super) fn named_job(state: &State, id: JobId) -> Result<&Job, Error> {
-    let job = state.job(id).ok_or(Refusal::UnknownJob(id))?;
-    let whole = state.whole_job(id);
-    if whole != id {
-        return Err(Error::Invalid(format!(
-            "job {id} is an attempt of job {whole} that computes some of its rows on another GPU; name job {whole}"
-        )));
-    }
-    Ok(job)
+    Ok(state.job(id).filter(|_| state.whole_job(id) == id).ok_or(Refusal::UnknownJob(id))?)
 }

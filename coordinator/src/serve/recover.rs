@@ -99,7 +99,8 @@ fn require_all_of(backup: &Backup, cluster: &str, survivor: &State) -> Result<()
         Some(own) => job.is_final() && !own.is_final(),
         None => !continues,
     };
-    let newer: BTreeSet<_> = saved.jobs().filter(is_newer).map(|job| job.id).collect();
+    let newer: BTreeSet<_> =
+        saved.jobs().filter(is_newer).map(|job| saved.whole_job(job.id)).collect();
     // Without an epoch, only the jobs tell.
     if continues && (saved.point().epoch != 0 || newer.is_empty()) {
         return Ok(());

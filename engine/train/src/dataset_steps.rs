@@ -9,7 +9,7 @@ use fleetune_compute::ops::int8::Products;
 use fleetune_data::batch::TokenBatch;
 use fleetune_data::steps::prefetch::TokenStep;
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
-use fleetune_model::{DropoutState, Model, Trainable};
+use fleetune_model::{Model, Trainable};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Batching;
 use fleetune_shared::weights::PARTIAL_REFERENCE_FILE;
@@ -18,8 +18,10 @@ use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
 use crate::checkpoint::state::State;
 use crate::evaluate::Evaluator;
 use crate::largest_batch::LargestBatch;
-use crate::objective::MetricAccumulator;
-use crate::objective_runner::{MicroBatchResult, ObjectiveRunner, Reference, Weights};
+use crate::links::Links;
+use crate::objective_runner::{ObjectiveRunner, Reference, Weights};
+use crate::parallel::{Gain, Gpus, Greeting, Number, Workers};
+use crate::passes::{PassSource, Passes, Task, Totals};
 use crate::pause::pause_step;
 use crate::prompt_sharing::{self, PromptSharing};
 use crate::result_cache::ResultCache;
@@ -32,10 +34,26 @@ const REFERENCES: [&str; 2] = ["reference.safetensors", "reference_held_out.safe
 
 const REFERENCE_PHASE: &str = "computing reference log-probabilities";
 
+/// Rules by which a run forms and computes its passes.
+pub(crate) struct PassSettings {
+    pub(crate) sharing: PromptSharing,
+    /// Tokens up to which a pass takes the rows of a step, if it does.
+    pub(crate) filled: Option<usize>,
+    pub(crate) products: Products,
+    /// Whether the division of a step into passes changes more than the rounding, apart from the objective.
+    pub(crate) has_terms_per_pass: bool,
+}
+
 /// Source of steps whose rows a thread prepares in advance.
 pub(crate) struct DatasetSteps<'a> {
     recipe: &'a Recipe,
     prefetcher: Prefetcher,
+    /// Arranges a part of a step in passes.
+    rows: Loader,
+    /// Most tokens of a pass with several rows, if micro-batches are split.
+    piece: Option<usize>,
+    has_terms_per_pass: bool,
+    gpus: Gpus,
     /// Whether the rows of a step compute a common prompt once.
     shares_prompts: bool,
     objective_runner: ObjectiveRunner<'a>,
@@ -72,12 +90,11 @@ impl<'a> DatasetSteps<'a> {
         loader(recipe, recipe.batching, rows).steps_total(recipe.duration)
     }
 
-    /// Creates a source that begins at the `resumed` position, or at the first row. Its passes take
-    /// the rows of a step up to `filled` tokens, if that is given.
+    /// Creates a source that begins at the `resumed` position, or at the first row.
     pub(crate) fn open(
         order: &TrainOrder,
         setup: &'a Setup,
-        (sharing, filled, products): (PromptSharing, Option<usize>, Products),
+        PassSettings { sharing, filled, products, has_terms_per_pass }: PassSettings,
         data: &'a Datasets,
         resumed: Option<Cursor>,
         checks_gpu: bool,
@@ -127,6 +144,10 @@ impl<'a> DatasetSteps<'a> {
             cache,
             is_new: resumed.is_none(),
             ahead: (objective_runner.pending_references() > 0).then(|| loader.clone()),
+            rows: loader.clone(),
+            piece,
+            has_terms_per_pass,
+            gpus: Gpus::default(),
             prefetcher: Prefetcher::spawn(loader),
             shares_prompts,
             objective_runner,
@@ -138,6 +159,27 @@ impl<'a> DatasetSteps<'a> {
             prefix_trial,
             largest: LargestBatch::default(),
         })
+    }
+
+    /// Describes what a lead and its workers must have in common.
+    pub(crate) fn greeting(&self, setup: &Setup, model: &Model, products: Products) -> Greeting {
+        Greeting::of(setup, model, products, self.piece.filter(|_| self.has_terms_per_pass))
+    }
+
+    /// Divides all later passes with the workers behind `links`.
+    pub(crate) fn lead(&mut self, links: Links, greeting: Greeting) {
+        self.gpus = Gpus::with(Workers::new(links, greeting, Number::of(self.recipe)));
+    }
+
+    /// Returns the passes of a task on training rows, and the GPUs that compute them.
+    fn training<'p>(
+        &'p mut self,
+        task: Task,
+        each: GradientHook<'p>,
+    ) -> (Passes<'p, 'a>, &'p mut Gpus) {
+        let regroups = task.regroups(&self.recipe.objective, self.has_terms_per_pass);
+        let runner = &mut self.objective_runner;
+        (Passes { task, runner, rows: &self.rows, regroups, each }, &mut self.gpus)
     }
 
     /// Iterates over the objectives, each with the name of the file of its reference.
@@ -153,29 +195,24 @@ impl<'a> DatasetSteps<'a> {
     /// Computes the pending references of the next `steps` steps.
     fn training_references(
         &mut self,
-        model: &Model,
-        steps: u64,
+        model: &mut Model,
+        mut steps: u64,
         observer: &mut dyn Observer,
     ) -> Result<(), Halt> {
         let Some(mut ahead) = self.ahead.take() else { return Ok(()) };
-        let runner = &mut self.objective_runner;
-        let (begun, pending) = (Instant::now(), runner.pending_references());
+        let (begun, pending) = (Instant::now(), self.objective_runner.pending_references());
         let step_rows = self.recipe.batching.micro_batch * self.recipe.batching.accumulation;
         let phase =
             Phase::begin(REFERENCE_PHASE, step_rows.saturating_mul(steps as usize).min(pending));
-        for _ in 0..steps {
-            if runner.pending_references() == 0 {
-                break;
-            }
-            for batch in ahead.next_batches()? {
-                Halt::if_requested(observer)?;
-                let before = runner.pending_references();
-                runner.keep_reference(model, &batch, Weights::Initial)?;
-                memory::check()?;
-                (runner.pending_references()..before).for_each(|_| phase.advance());
-            }
+        let mut keep = |_: &mut Trainable| Ok(());
+        let (mut passes, gpus) = self.training(Task::References { of_held_out: false }, &mut keep);
+        while let before @ 1.. = passes.runner.pending_references()
+            && let Some(batches) = gpus.next_round(&mut ahead, &mut steps)?
+        {
+            gpus.run(&mut passes, model, &batches, &mut Totals::default(), observer)?;
+            (passes.runner.pending_references()..before).for_each(|_| phase.advance());
         }
-        let count = pending - runner.pending_references();
+        let count = pending - self.objective_runner.pending_references();
         self.log_references(count, "rows", begun, observer);
         Ok(())
     }
@@ -193,7 +230,7 @@ impl<'a> DatasetSteps<'a> {
             if self.is_new && self.recipe.evaluation.on_start {
                 self.initial_metrics = self.evaluate_with(model, Weights::Initial, observer)?;
             } else {
-                evaluator.keep_references(model, observer)?;
+                evaluator.keep_references(model, &mut self.gpus, observer)?;
             }
         }
         self.log_references(pending, "validation rows", begun, observer);
@@ -235,12 +272,23 @@ impl<'a> DatasetSteps<'a> {
         let Some(evaluator) = &mut self.evaluator else { return Ok(None) };
         // A checkpoint may bring references from another machine, which change the metrics.
         let cache = self.cache.as_deref().filter(|_| self.is_new && weights == Weights::Initial);
-        let metrics = match cache {
+        // Those of several GPUs would change the bits of the runs that read them.
+        let metrics = match cache.filter(|_| self.gpus.is_one()) {
             Some(cache) => evaluator.evaluate_cached(model, self.recipe, cache, observer)?,
-            None => evaluator.evaluate(model, weights, observer)?,
+            None => evaluator.evaluate(model, weights, &mut self.gpus, observer)?,
         };
         self.report_cache(observer);
         Ok(Some(metrics))
+    }
+}
+
+impl<'a> PassSource<'a> for DatasetSteps<'a> {
+    fn passes<'p>(&'p mut self, task: Task, each: GradientHook<'p>) -> Result<Passes<'p, 'a>> {
+        if !task.is_of_held_out() {
+            return Ok(self.training(task, each).0);
+        }
+        let evaluator = self.evaluator.as_mut();
+        Ok(evaluator.ok_or_else(|| EngineError::internal("no validation rows"))?.passes(task, each))
     }
 }
 
@@ -327,26 +375,20 @@ impl StepSource for DatasetSteps<'_> {
         }
         let units: usize = batches.iter().map(|batch| self.objective_runner.units(batch)).sum();
         let scale = 1.0 / units as f64;
-        let (mut sum, mut metrics) = (0.0, MetricAccumulator::default());
-        for (micro_batch, batch) in (0..).zip(&batches) {
-            if micro_batch > 0 {
-                Halt::if_requested(observer)?;
-            }
-            self.largest.record(batch, batches.len());
-            self.objective_runner.keep_reference(model, batch, Weights::Trained)?;
-            model.noise = Some(DropoutState { seed: self.recipe.seed, step, micro_batch });
-            let MicroBatchResult { loss, metrics: extra } =
-                self.objective_runner.forward_backward(model, batch, scale, each)?;
-            sum += loss;
-            metrics.merge(extra);
-        }
+        batches.iter().for_each(|batch| self.largest.record(batch, batches.len()));
+        let mut totals = Totals::default();
+        let mut each = |trainable: &mut Trainable| each(trainable);
+        let (mut passes, gpus) =
+            self.training(Task::Step { seed: self.recipe.seed, step, scale }, &mut each);
+        let gain = gpus.run(&mut passes, model, &batches, &mut totals, observer)?;
         self.report_cache(observer);
         let tokens = batches.iter().map(|batch| batch.tokens()).sum();
-        let mut metrics = metrics.means();
+        let mut metrics = totals.metrics.means();
+        metrics.extend(gain.into_iter().flat_map(Gain::metrics));
         if self.shares_prompts {
             metrics.extend(prompt_sharing::metrics(&batches));
         }
-        Ok(Step { loss: sum * scale, tokens, supervised, metrics, cursor, epochs_done })
+        Ok(Step { loss: totals.loss * scale, tokens, supervised, metrics, cursor, epochs_done })
     }
 
     fn ends_epoch(&self, state: &State) -> bool {

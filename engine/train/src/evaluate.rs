@@ -1,18 +1,20 @@
 //! Evaluation of the model on held-out rows.
 
-use fleetune_compute::memory;
 use fleetune_data::batch::TokenBatch;
 use fleetune_data::{Dataset, Loader};
-use fleetune_model::Model;
+use fleetune_model::{Model, Trainable};
 use fleetune_shared::recipe::metric::selects_by_tasks;
-use fleetune_shared::recipe::{Batching, EvalStrategy, Evaluation, Sampling, eval_metric_name};
+use fleetune_shared::recipe::{
+    Batching, EvalStrategy, Evaluation, Objective, Sampling, eval_metric_name,
+};
 use fleetune_shared::{Recipe, TrainerEvent};
 
 use super::Observer;
 use super::objective_runner::{ObjectiveRunner, Weights};
-use crate::objective::MetricAccumulator;
+use crate::parallel::Gpus;
+use crate::passes::{Passes, Task, Totals};
 use crate::result_cache::{CacheKey, ResultCache};
-use crate::step_source::{Halt, Metrics};
+use crate::step_source::{GradientHook, Halt, Metrics};
 use crate::{EngineError, Result};
 
 /// Metric name of the loss per supervised token, pair or completion.
@@ -53,6 +55,7 @@ fn rows_per_pass(recipe: &Recipe, longest: usize, piece: Option<usize>) -> usize
 pub(super) struct Evaluator<'a> {
     data: &'a Dataset,
     rows: Loader,
+    objective: &'a Objective,
     /// Objective that the evaluation computes.
     pub(super) objective_runner: ObjectiveRunner<'a>,
 }
@@ -63,7 +66,7 @@ impl<'a> Evaluator<'a> {
     /// # Errors
     /// [`EngineError::input`] for a `metric_for_best_model` that the evaluation does not compute.
     pub(super) fn new(
-        recipe: &Recipe,
+        recipe: &'a Recipe,
         rows: &'a Dataset,
         piece: Option<usize>,
         shared_tokens: Option<usize>,
@@ -80,7 +83,7 @@ impl<'a> Evaluator<'a> {
         if let Some(tokens) = shared_tokens {
             rows.share_prompts(tokens)?;
         }
-        Ok(Self { data, rows, objective_runner })
+        Ok(Self { data, rows, objective: &recipe.objective, objective_runner })
     }
 
     /// Returns the largest micro-batch of an evaluation, and any that has more of images.
@@ -88,23 +91,47 @@ impl<'a> Evaluator<'a> {
         Ok(std::iter::once(self.rows.longest_batch()?).chain(self.rows.image_batch()?).collect())
     }
 
+    /// Returns the passes of a task on its rows.
+    pub(super) fn passes<'p>(&'p mut self, task: Task, each: GradientHook<'p>) -> Passes<'p, 'a> {
+        let runner = &mut self.objective_runner;
+        Passes {
+            task,
+            runner,
+            rows: &self.rows,
+            regroups: task.regroups(self.objective, false),
+            each,
+        }
+    }
+
+    /// Runs a task on all rows. Returns its sums, and the units of the loss.
+    fn run(
+        &mut self,
+        task: Task,
+        model: &mut Model,
+        gpus: &mut Gpus,
+        observer: &mut dyn Observer,
+    ) -> Result<(Totals, usize), Halt> {
+        let (mut rows, mut steps) = (self.rows.clone(), self.rows.steps_per_epoch());
+        let (mut totals, mut units, mut keep) = (Totals::default(), 0, |_: &mut Trainable| Ok(()));
+        let mut passes = self.passes(task, &mut keep);
+        while let Some(batches) = gpus.next_round(&mut rows, &mut steps)? {
+            gpus.run(&mut passes, model, &batches, &mut totals, observer)?;
+            units += batches.iter().map(|batch| passes.runner.units(batch)).sum::<usize>();
+        }
+        Ok((totals, units))
+    }
+
     /// Keeps the references of all rows. The model must have its initial weights.
     pub(super) fn keep_references(
         &mut self,
-        model: &Model,
-        observer: &dyn Observer,
+        model: &mut Model,
+        gpus: &mut Gpus,
+        observer: &mut dyn Observer,
     ) -> Result<(), Halt> {
-        for _ in 0..self.rows.steps_per_epoch() {
-            for batch in self.rows.next_batches()? {
-                self.objective_runner.keep_reference(model, &batch, Weights::Initial)?;
-                memory::check()?;
-                Halt::if_requested(observer)?;
-            }
-        }
-        Ok(())
+        self.run(Task::References { of_held_out: true }, model, gpus, observer).map(drop)
     }
 
-    /// Does [`Self::evaluate`] with initial weights, or takes its results from `cache`.
+    /// Does [`Self::evaluate`] with initial weights on one GPU, or takes its results from `cache`.
     pub(super) fn evaluate_cached(
         &mut self,
         model: &mut Model,
@@ -119,12 +146,12 @@ impl<'a> Evaluator<'a> {
         }
         let entry = cache.metrics(passes);
         if let Some(metrics) = entry.read_metrics() {
-            self.keep_references(model, observer)?;
+            self.keep_references(model, &mut Gpus::default(), observer)?;
             let message = "the metrics of `eval_on_start` are from the cache".into();
             observer.event(TrainerEvent::Log { message });
             return Ok(metrics);
         }
-        let metrics = self.evaluate(model, Weights::Initial, observer)?;
+        let metrics = self.evaluate(model, Weights::Initial, &mut Gpus::default(), observer)?;
         entry.write_metrics(&metrics);
         Ok(metrics)
     }
@@ -138,19 +165,11 @@ impl<'a> Evaluator<'a> {
         &mut self,
         model: &mut Model,
         weights: Weights,
-        observer: &dyn Observer,
+        gpus: &mut Gpus,
+        observer: &mut dyn Observer,
     ) -> Result<Metrics, Halt> {
-        let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
-        for _ in 0..self.rows.steps_per_epoch() {
-            for batch in self.rows.next_batches()? {
-                let found = self.objective_runner.measure(model, &batch, weights)?;
-                loss += found.loss;
-                metrics.merge(found.metrics);
-                units += self.objective_runner.units(&batch);
-                memory::check()?;
-                Halt::if_requested(observer)?;
-            }
-        }
+        let (Totals { loss, metrics }, units) =
+            self.run(Task::Validation(weights), model, gpus, observer)?;
         if units == 0 {
             return Err(Halt::Error(EngineError::input(
                 "none of the validation rows has a supervised token, so there is nothing to evaluate",

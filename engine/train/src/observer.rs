@@ -7,6 +7,7 @@ use fleetune_model::generate::TextCodec;
 use fleetune_shared::{Notice, RewardRequest, Scores, TrainerEvent};
 use serde_json::{Map, Value};
 
+use crate::links::Links;
 use crate::{EngineError, Result};
 
 /// Receives the events of a run and can stop it.
@@ -57,6 +58,11 @@ pub trait Observer {
         _prompt: &[u32],
     ) -> Result<Box<dyn Constraint>> {
         Err(EngineError::input("`response_format` is not available here"))
+    }
+
+    /// Hands over the links to the workers of a run with `use_idle_gpus`. Without any, it has one GPU.
+    fn links(&mut self) -> Option<Links> {
+        None
     }
 
     /// Notes the completed epochs for the next call of [`Self::external_rewards`].

@@ -56,7 +56,7 @@ impl Connector {
     pub(super) fn open(&self, url: &str) -> Result<Connection, ClientError> {
         let (mut endpoint, mut authorization) = (self.endpoint(url)?, None);
         if let Some(credentials) = &self.credentials {
-            let (config, verifier) = credentials.client_config(self.server);
+            let (config, verifier) = credentials.client_config(self.server.clone());
             let refused = |error: tonic::transport::Error| {
                 ClientError::new(ErrorCode::Internal, format!("TLS: {error}"))
             };

@@ -139,7 +139,25 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Invalid`] if the address is invalid.
     pub fn connect_peer(&self, address: &str) -> Result<Self, ClientError> {
-        Self::open(address, Connector { server: ServerKind::Agent, ..self.router.connector() })
+        Self::open(
+            address,
+            Connector { server: ServerKind::Agent(None), ..self.router.connector() },
+        )
+    }
+
+    /// Does the same for a server whose answers no hash verifies. With TLS it must have the certificate of `agent`.
+    ///
+    /// # Errors
+    /// As [`Self::connect_peer`].
+    pub fn connect_agent(
+        &self,
+        address: &str,
+        agent: fleetune_shared::AgentName,
+    ) -> Result<Self, ClientError> {
+        Self::open(
+            address,
+            Connector { server: ServerKind::Agent(Some(agent)), ..self.router.connector() },
+        )
     }
 
     fn open(list: &str, connector: Connector) -> Result<Self, ClientError> {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use fleetune_shared::{
-    Availability, BlobHash, ByteSize, Device, Gpu, Offer, PermissionError, RewardPermissions,
-    Telemetry, Throttle,
+    Availability, BlobHash, ByteSize, Device, Gpu, LinkServer, Offer, PermissionError,
+    RewardPermissions, Telemetry, Throttle, WorkerLinks,
 };
 
 use super::{ConvertError, Field, checked, convert_enum, convert_struct, required, text};
@@ -38,6 +38,22 @@ impl TryFrom<v1::Gpu> for Gpu {
     }
 }
 
+impl From<LinkServer> for v1::LinkServer {
+    fn from(LinkServer { address, agent }: LinkServer) -> Self {
+        Self { address, agent: agent.to_string() }
+    }
+}
+
+impl TryFrom<v1::LinkServer> for LinkServer {
+    type Error = ConvertError;
+    fn try_from(server: v1::LinkServer) -> Result<Self, ConvertError> {
+        Ok(Self {
+            address: text("address", server.address)?,
+            agent: checked("agent", server.agent)?,
+        })
+    }
+}
+
 impl From<Offer> for v1::Offer {
     fn from(offer: Offer) -> Self {
         let RewardPermissions { commands, hosts, python } = offer.allowed_rewards;
@@ -56,6 +72,9 @@ impl From<Offer> for v1::Offer {
             allowed_reward_commands: commands.into_iter().map(Into::into).collect(),
             allowed_reward_hosts: hosts.into_iter().map(Into::into).collect(),
             allows_reward_python: python,
+            worker_links: offer.worker_links.map(|WorkerLinks { process, server }| {
+                v1::WorkerLinks { process, server: server.map(Into::into) }
+            }),
         }
     }
 }
@@ -65,7 +84,12 @@ impl TryFrom<v1::Offer> for Offer {
     fn try_from(offer: v1::Offer) -> Result<Self, ConvertError> {
         let blobs: Vec<BlobHash> = checked("blobs_cached", offer.blobs_cached)?;
         let availability = offer.availability.map(Availability::try_from).transpose();
+        let links = |v1::WorkerLinks { process, server }| {
+            let server = server.map(LinkServer::try_from).transpose().field("worker_links")?;
+            Ok::<_, ConvertError>(WorkerLinks { process, server })
+        };
         Ok(Self {
+            worker_links: offer.worker_links.map(links).transpose()?,
             gpu: required("gpu", offer.gpu)?,
             vram_bytes_foreign: ByteSize(offer.vram_bytes_foreign),
             max_jobs_per_gpu: offer.max_jobs_per_gpu,

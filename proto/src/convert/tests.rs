@@ -215,6 +215,13 @@ fn agent() -> AgentView {
         availability: Availability::Paused,
         trains_online: true,
         host_id: Some(7),
+        worker_links: Some(fleetune_shared::WorkerLinks {
+            process: 3,
+            server: Some(fleetune_shared::LinkServer {
+                address: "lab:7071".into(),
+                agent: "lab".parse().unwrap(),
+            }),
+        }),
         allowed_rewards: fleetune_shared::RewardPermissions {
             commands: ["python3 'my score.py' *".parse().unwrap()].into(),
             hosts: ["[::1]:9000".parse().unwrap()].into(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use fleetune_shared::{BlobHash, ByteSize, FileName};
+use fleetune_shared::{AgentName, BlobHash, ByteSize, FileName};
 
 use super::{ConvertError, Field};
 
@@ -109,6 +109,9 @@ convert_field!(f64, f64, |value| value, Ok);
 convert_field!(String, String, |value| value, Ok);
 convert_field!(ByteSize, u64, |size| size.0, |bytes| Ok(Self(bytes)));
 convert_field!(FileName, String, Into::into, |name| {
+    Self::try_from(name).map_err(|error| ConvertError::new(format!("is refused: {error}")))
+});
+convert_field!(AgentName, String, Into::into, |name| {
     Self::try_from(name).map_err(|error| ConvertError::new(format!("is refused: {error}")))
 });
 convert_field!(BlobHash, Vec<u8>, |hash| hash.0.to_vec(), |bytes| {

@@ -22,6 +22,7 @@ mod verifier;
 
 use std::sync::Arc;
 
+use fleetune_shared::AgentName;
 use tonic::transport::{ClientTlsConfig, Identity};
 
 pub use acceptor::{Accepted, Acceptor, Remote, ServerTls};
@@ -70,10 +71,11 @@ impl std::fmt::Debug for Credentials {
 }
 
 /// Kind of server that a client connects to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ServerKind {
     Coordinator,
-    Agent,
+    /// This agent, or any agent of the fleet.
+    Agent(Option<AgentName>),
 }
 
 impl Credentials {
@@ -82,14 +84,14 @@ impl Credentials {
         &self,
         server: ServerKind,
     ) -> (ClientTlsConfig, Arc<PinnedAuthority>) {
-        let name = match server {
-            ServerKind::Coordinator => COORDINATOR,
-            ServerKind::Agent => AGENT,
+        let (name, agent) = match server {
+            ServerKind::Coordinator => (COORDINATOR, None),
+            ServerKind::Agent(agent) => (AGENT, agent),
         };
         let mut config = ClientTlsConfig::new().domain_name(name);
         if let Proof::Certificate { chain, key } = &self.proof {
             config = config.identity(Identity::from_pem(chain, key));
         }
-        (config, Arc::new(PinnedAuthority::new(self.authority)))
+        (config, Arc::new(PinnedAuthority::new(self.authority).only_for(agent)))
     }
 }

@@ -227,6 +227,15 @@ pub fn depends_on_passes(model: &ModelSpec, recipe: &Recipe) -> bool {
     has_terms_per_pass(model, recipe, drops)
 }
 
+/// Returns the most GPUs among which a step can be divided: its rows, or its passes if those stay whole.
+#[must_use]
+pub fn step_gpus_max(model: &ModelSpec, recipe: &Recipe, device: Device) -> usize {
+    let splits_passes = sub_batch_tokens(recipe, device).is_some();
+    let stay_whole =
+        recipe.objective.couples_rows() || depends_on_passes(model, recipe) && !splits_passes;
+    recipe.batching.accumulation * if stay_whole { 1 } else { recipe.batching.micro_batch }
+}
+
 /// Returns the same as [`depends_on_passes`] once it is known whether the adapter `drops` inputs.
 #[must_use]
 pub fn has_terms_per_pass(model: &ModelSpec, recipe: &Recipe, drops: bool) -> bool {

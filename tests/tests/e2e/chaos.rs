@@ -12,6 +12,7 @@ mod loops;
 mod machine;
 mod rounds;
 mod slow_agent;
+mod workers;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -234,6 +234,7 @@ impl Fleet {
             (shared.vram_bytes_limit.unwrap_or(1 << 30), shared.sources.clone())
         };
         self.send(Down::Start(v1::Start {
+            is_training_worker: false,
             pause_at: None,
             point: Some(v1::HistoryPoint { epoch: 7, changes: 1, last_job: job }),
             job,

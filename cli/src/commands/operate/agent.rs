@@ -49,7 +49,8 @@ pub(crate) struct Agent {
     /// Serve cached models and data to other agents at this address, such as 0.0.0.0:7071
     ///
     /// Only agents of the same fleet can connect, and they can only fetch files whose hash they
-    /// know. `fleetune job logs` says where each large file came from.
+    /// know. `fleetune job logs` says where each large file came from. Through this address the
+    /// GPU can also join another agent's training that has `use_idle_gpus`.
     #[arg(long, value_name = "ADDRESS")]
     share: Option<SocketAddr>,
     /// Address that other agents connect to, if it is not the one in --share

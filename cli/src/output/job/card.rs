@@ -181,6 +181,10 @@ impl<'a> JobCard<'a> {
             fact("steps", jobs::steps(summary)).brief_if(summary.steps.is_some()),
             fact("time left", left),
             fact("speed", running.map(|step| format!("{:.0} tokens/s", step.tokens_per_second))),
+            fact(
+                "GPUs",
+                self.history.and_then(|it| it.gpu_use).map(|it| it.describe(running.is_some())),
+            ),
         ];
         facts.extend(match summary.rewards {
             Some(progress) => self.rewards(progress, style),

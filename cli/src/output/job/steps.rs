@@ -7,6 +7,7 @@ use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{ResultScores, Samples, StepMetrics};
 
+use crate::output::idle_gpus::GpuUse;
 use crate::output::measure::{Measure, initial_metrics};
 
 /// Course of a job, step by step.
@@ -27,13 +28,15 @@ pub(crate) struct JobHistory {
     pub(super) tool_use: Option<(u64, ToolUse)>,
     /// First step that multiplied in INT8, and the relative error of the gradient.
     pub(super) int8_error: Option<(u64, f64)>,
+    /// Effect of workers, if the job has `use_idle_gpus`.
+    pub(super) gpu_use: Option<GpuUse>,
     /// Latest sample answers.
     pub(crate) samples: Option<Samples>,
 }
 
 impl JobHistory {
     pub(crate) fn new(steps: &[StepMetrics], samples: Option<Samples>) -> Self {
-        let mut history = Self { samples, ..Self::default() };
+        let mut history = Self { samples, gpu_use: GpuUse::of(steps), ..Self::default() };
         steps.iter().for_each(|step| history.push(step));
         history
     }

@@ -223,6 +223,7 @@ fn agents() {
     let offer = &mut agents[0].offer;
     offer.host_memory_bytes = Some(ByteSize(1));
     offer.host_id = Some(1);
+    offer.worker_links = Some(fleetune_shared::WorkerLinks { process: 1, server: None });
     offer.serves = true;
     offer.trains_online = true;
     offer.allowed_rewards.python = true;

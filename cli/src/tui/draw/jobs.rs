@@ -112,7 +112,7 @@ fn trials_name(row: &Waiting<'_>, width: usize) -> Option<String> {
     Some(cut_apart(&[sanitize_line(sweep)], room).concat() + &count)
 }
 
-/// Returns the GPU of a running job, or the number of GPUs that a generation has.
+/// Returns the GPU of a running job, or the number of its GPUs if it has several.
 fn gpus(top: &Top, job: &JobSummary) -> Option<String> {
     match top.fleet.agents.iter().filter(|agent| agent.jobs.contains(&job.id)).count() {
         0 | 1 => placement(job),

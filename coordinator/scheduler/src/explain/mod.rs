@@ -175,12 +175,12 @@ impl<'a> ExplainContext<'a> {
                 self.state.agents().flat_map(|agent| &agent.allocations.reservations);
             let victims =
                 reservations.filter(|reservation| reservation.preempted_by == Some(job.id));
-            let victims: BTreeSet<JobId> = victims.map(|it| self.state.whole_job(it.job)).collect();
+            let victims = Vec::from_iter(victims.filter_map(|it| self.state.job(it.job)));
+            let saves = victims.iter().any(|it| !(it.is_worker() && it.trains_with_workers()));
+            let how = if saves { "write a checkpoint and " } else { "" };
+            let victims = BTreeSet::from_iter(victims.iter().map(|it| self.state.whole_job(it.id)));
             let victims: Vec<_> = victims.iter().map(|other| format!("job {other}")).collect();
-            return format!(
-                "{} was asked to write a checkpoint and free memory for this job",
-                victims.join(", ")
-            );
+            return format!("{} was asked to {how}free memory for this job", victims.join(", "));
         }
         if let Some(failure) = job.failure.as_ref().filter(|_| self.now_ms() < job.retry_ms) {
             let Failure { message, attempt, agent, .. } = failure;

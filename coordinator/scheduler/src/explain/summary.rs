@@ -28,7 +28,7 @@ impl ExplainContext<'_> {
             Phase::Assigned(lease) => {
                 format!("assigned to `{}`, its trainer is starting", lease.agent)
             }
-            Phase::Running(lease) => self.running_summary(job, lease),
+            Phase::Running(lease) => self.running_summary(job, lease) + &self.other_gpus(job),
             Phase::Succeeded { agent, .. } => format!("succeeded on `{agent}`"),
             Phase::Failed => {
                 format!("failed: {}", job.failure.as_ref().map_or("", |f| f.message.as_str()))
@@ -47,15 +47,14 @@ impl ExplainContext<'_> {
         }
     }
 
-    /// Names the GPUs of a job with `use_idle_gpus`.
+    /// Names the GPUs of a generation with `use_idle_gpus`.
     fn workers_summary(&self, job: &Job) -> String {
-        let agents = self.state.workers_of(job.id).filter_map(Job::agent);
         let rule = if job.spec.has_judge() {
             "; with a judge, other GPUs join only after its first grade"
         } else {
             ""
         };
-        match Vec::from_iter(agents.map(|agent| format!("`{agent}`"))).join(", ") {
+        match self.agents_of_workers(job) {
             agents if agents.is_empty() => "has all its rows, which become its result".into(),
             agents => {
                 format!("running on {agents}, and on any other GPU that is idle and helps{rule}")

@@ -1,6 +1,8 @@
-//! Reason of a job that waits for the GPU of a worker.
+//! Explanations of workers: for their job, and for a job that waits for the GPU of one.
 
 use super::ExplainContext;
+use crate::placement::idle_gpus::lead::{fits, obstacle};
+use crate::placement::open_agents;
 use crate::placement::outlook::Outlook;
 use crate::state::Job;
 
@@ -19,6 +21,43 @@ impl ExplainContext<'_> {
         let mut leaving = outlook.leaving().filter_map(|(worker, _)| state.job(worker));
         let worker = leaving.find(|worker| worker.agent() == Some(agent))?;
         let whole = state.whole_job(worker.id);
-        Some(format!("gets `{agent}` when job {whole} has finished its present part there"))
+        let end = if worker.trains_with_workers() {
+            "left it"
+        } else {
+            "finished its present part there"
+        };
+        Some(format!("gets `{agent}` when job {whole} has {end}"))
+    }
+
+    /// Lists the agents of a job's workers.
+    pub(super) fn agents_of_workers(&self, job: &Job) -> String {
+        let agents = self.state.workers_of(job.id).filter_map(Job::agent);
+        Vec::from_iter(agents.map(|agent| format!("`{agent}`"))).join(", ")
+    }
+
+    /// Continues the summary of a training with `use_idle_gpus`: with its other GPUs, and with the reason
+    /// for each idle one that it does not use.
+    pub(super) fn other_gpus(&self, job: &Job) -> String {
+        let (state, now_ms) = (self.state, self.now_ms());
+        if !job.is_lead() {
+            return String::new();
+        }
+        let workers = self.agents_of_workers(job);
+        let mut text =
+            if workers.is_empty() { workers } else { format!(", and also on {workers}") };
+        for agent in
+            open_agents(state, self.liveness, now_ms).filter(|it| it.allocations.jobs() == 0)
+        {
+            let why = match obstacle(state, job, agent, now_ms) {
+                _ if !fits(state, job, agent, now_ms) => "the job does not fit it".into(),
+                Some(obstacle) => obstacle.to_string(),
+                None if state.is_at_gpu_limit(&job.spec) => {
+                    "its user is at the limit of GPUs".into()
+                }
+                None => "it is about to join, or other work gets it".into(),
+            };
+            text += &format!("; `{}` is idle, but {why}", agent.name);
+        }
+        text
     }
 }

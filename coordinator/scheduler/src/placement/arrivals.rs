@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::AgentName;
+use fleetune_shared::{AgentName, JobId};
 
 use super::capacity::reservation_alone;
 use crate::Liveness;
@@ -32,20 +32,44 @@ pub(crate) fn reserved(state: &State, now_ms: u64) -> BTreeMap<&AgentName, &Job>
 /// Returns the plan of a job on the idle GPU of a connected agent; `None` if the GPU is not idle and open, or
 /// the job does not fit. The job has another place, so it avoids every agent on which it has failed.
 pub(super) fn plan_alone(state: &State, job: &Job, agent: &Agent, now_ms: u64) -> Option<GpuPlan> {
+    plan_on_idle(state, job, agent, &|id| id == job.id, now_ms)
+}
+
+/// Does [`plan_alone`], and counts as free what the jobs hold that `leaves` accepts.
+fn plan_on_idle(
+    state: &State,
+    job: &Job,
+    agent: &Agent,
+    leaves: &dyn Fn(JobId) -> bool,
+    now_ms: u64,
+) -> Option<GpuPlan> {
     if agent.allocations.jobs() > 0 || !state.is_open(agent, now_ms) {
         return None;
     }
     let request = ResourceRequest::for_job(job);
-    let (hosts, is_own) = (Hosts::for_requests(state, [&request]), |id| id == job.id);
-    let room = Room::now(agent, &hosts).without(&is_own).avoiding(Avoidance::At(now_ms));
+    let hosts = Hosts::for_requests(state, [&request]);
+    let room = Room::now(agent, &hosts).without(leaves).avoiding(Avoidance::At(now_ms));
     state.fit(&request, &room).ok()
 }
 
 /// Returns the command that starts a job with the plan of [`plan_alone`].
 pub(super) fn assignment(state: &State, job: &Job, agent: &Agent, now_ms: u64) -> Option<Command> {
-    let plan = plan_alone(state, job, agent, now_ms)?;
-    let vram_bytes = reservation_alone(state, job, agent, &plan);
-    Some(Command::Assign { job: job.id, agent: agent.name.clone(), vram_bytes, now_ms })
+    Some(assign(state, job, agent, &plan_alone(state, job, agent, now_ms)?, now_ms))
+}
+
+/// Returns the same for a worker of a job that keeps its own GPU and its host memory.
+pub(super) fn assignment_beside(
+    state: &State,
+    job: &Job,
+    agent: &Agent,
+    now_ms: u64,
+) -> Option<Command> {
+    Some(assign(state, job, agent, &plan_on_idle(state, job, agent, &|_| false, now_ms)?, now_ms))
+}
+
+fn assign(state: &State, job: &Job, agent: &Agent, plan: &GpuPlan, now_ms: u64) -> Command {
+    let vram_bytes = reservation_alone(state, job, agent, plan);
+    Command::Assign { job: job.id, agent: agent.name.clone(), vram_bytes, now_ms }
 }
 
 /// Returns the assignment of one job that has left its GPU. A second one could exceed a limit of

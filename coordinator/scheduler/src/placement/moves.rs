@@ -141,7 +141,9 @@ impl<'a> Search<'a> {
 
     /// Returns a move that saves enough time, of the job that ends last.
     fn for_speed(&self) -> Option<Move> {
-        self.candidates.iter().find_map(|candidate| {
+        // The pace of a training with workers is not that of its card, and a faster card joins it anyway.
+        let mut alone = self.candidates.iter().filter(|it| !self.state.has_had_workers(it.job));
+        alone.find_map(|candidate| {
             let left_ms = candidate.left_ms()?;
             let saved_ms_min = candidate.saved_ms_min().max(left_ms / SAVED_PARTS);
             let faster = self.targets.iter().take_while(|it| it.card.speed > candidate.speed());

@@ -4,7 +4,7 @@
 //!   State ─▶ without its spare workers ─▶ the usual round and move ─▶ workers that are not in the way return
 //! ```
 //!
-//! A job with `use_idle_gpus` keeps one worker, but not a particular one. If the round wants the GPUs of all,
+//! A generation with `use_idle_gpus` keeps one worker, but not a particular one. If the round wants the GPUs of all,
 //! the worker whose GPU it wanted last stays, and the round is made again.
 
 use std::cell::LazyCell;
@@ -63,7 +63,7 @@ pub(crate) fn gets_gpu_of_worker<'a>(
 }
 
 /// Takes back the preemptions for jobs that get the GPU of a worker instead. A worker that is preempted
-/// itself loses only its present part, so such a preemption stands.
+/// itself loses only its present part or step, so such a preemption stands.
 pub(super) fn spare_victims(
     state: &State,
     liveness: &Liveness,
@@ -94,7 +94,7 @@ impl Outlook {
         move_target: MoveTarget<'_>,
         now_ms: u64,
     ) -> Self {
-        let workers = state.on_several_gpus().flat_map(|whole| state.staying_workers(whole.id));
+        let workers = state.takers_of_idle_gpus().flat_map(|whole| state.staying_workers(whole.id));
         let mut spare = Vec::from_iter(workers.filter(|it| state.is_spare_worker(it)));
         // Under a limit of GPUs the first workers stay, and one that has been told to end comes last.
         spare.sort_by_cached_key(|worker| Reverse(state.parts_left(worker.id)));

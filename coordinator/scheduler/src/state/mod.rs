@@ -33,6 +33,7 @@ pub mod speed;
 pub mod stored;
 mod sweep;
 pub mod sweep_control;
+pub mod training_workers;
 pub mod transitions;
 pub(crate) mod trial_tests;
 pub mod workers;
@@ -133,7 +134,10 @@ pub struct State {
     /// Moves of jobs between GPUs. Those of a job that has ended stay until the next move.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     moves: OrdMap<JobId, Vec<Move>>,
-    /// Parts of the jobs that are workers of others.
+    /// Highest ID of a worker so far, or 0.
+    #[serde(skip_serializing_if = "workers::is_none_yet")]
+    last_worker: u64,
+    /// The jobs that are workers of others.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     workers: OrdMap<JobId, Share>,
     /// Pipelines by name.
@@ -218,6 +222,8 @@ struct Snapshot {
     #[serde(default)]
     moves: OrdMap<JobId, Vec<Move>>,
     #[serde(default)]
+    last_worker: u64,
+    #[serde(default)]
     workers: OrdMap<JobId, Share>,
     #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
@@ -272,6 +278,7 @@ impl From<Snapshot> for State {
             sweeps,
             repairs,
             moves,
+            last_worker,
             workers,
             mut pipelines,
             trial_tests,
@@ -327,6 +334,7 @@ impl From<Snapshot> for State {
                 .collect(),
             repairs,
             moves,
+            last_worker,
             workers,
             pipelines: pipelines
                 .into_iter()

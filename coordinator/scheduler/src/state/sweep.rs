@@ -179,7 +179,8 @@ impl State {
     #[must_use]
     pub fn gpu_ms(&self, sweep: &Sweep, now_ms: u64) -> u64 {
         let jobs = sweep.trials.iter().filter_map(|trial| self.job(trial.job?));
-        let current = jobs.filter_map(|job| Some(now_ms.saturating_sub(job.lease()?.since_ms)));
+        let trainers = jobs.flat_map(|job| self.workers_of(job.id).chain([job]));
+        let current = trainers.filter_map(|job| Some(now_ms.saturating_sub(job.lease()?.since_ms)));
         sweep.gpu_ms + current.sum::<u64>()
     }
 

@@ -1,6 +1,6 @@
-//! Generation on several GPUs (`use_idle_gpus`).
+//! Workers of the jobs with `use_idle_gpus`. [`super::training_workers`] describes those of a training.
 //!
-//! Such a job never has a GPU itself. Each assignment creates a *worker*: an unlisted copy of the job
+//! A generation never has a GPU itself. Each assignment creates a *worker*: an unlisted copy of the job
 //! for some consecutive parts of its prompts, which lasts one attempt.
 //!
 //! ```text
@@ -21,7 +21,21 @@ use serde::{Deserialize, Serialize};
 use crate::state::jobs::job::Role;
 use crate::state::{Job, State};
 
-/// Parts of a job that one worker computes.
+/// Least ID of a worker. Its time of creation is added, so that a restored state repeats no ID. All stay exact
+/// as numbers of JavaScript.
+const WORKER_ID_MIN: u64 = 1 << 50;
+
+/// Returns whether `id` is that of a worker, and no number of a job.
+#[must_use]
+pub fn is_worker_id(id: JobId) -> bool {
+    id.0 >= WORKER_ID_MIN
+}
+
+pub(super) fn is_none_yet(last_worker: &u64) -> bool {
+    *last_worker == 0
+}
+
+/// The job of a worker, and the parts that it computes of a generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Share {
     /// The job that users see.
@@ -47,6 +61,16 @@ pub enum WorkerChange {
         worker: JobId,
         /// The first part that it leaves.
         end: u64,
+    },
+    /// Makes the entry's `Assign` create a worker for a training that has a GPU.
+    Join {
+        /// ID of the job.
+        job: JobId,
+    },
+    /// Ends a worker of a training, so that its GPU becomes free.
+    Leave {
+        /// ID of the worker.
+        worker: JobId,
     },
     /// Ends a job that has all its parts.
     Succeed {
@@ -94,9 +118,10 @@ impl Job {
         self.caps.role == Role::Worker
     }
 
-    /// Returns whether workers compute it.
+    /// Returns whether it is a generation that workers compute.
     pub(crate) fn uses_workers(&self) -> bool {
-        !self.is_worker() && self.spec.common.spec.recipe().is_some_and(|it| it.uses_idle_gpus())
+        !self.is_worker()
+            && self.spec.common.spec.recipe().is_some_and(|it| it.generates_in_parts())
     }
 
     /// Returns the bounds of the parts of such a job, once a trainer has counted its prompts.
@@ -121,8 +146,8 @@ pub fn shown_phase(job: &Job) -> JobPhase {
     job.shown_phase()
 }
 
-/// Returns the prompts in the finished parts of a job. `None` without `use_idle_gpus`, and until a
-/// trainer has counted the prompts.
+/// Returns the prompts in the finished parts of a job. `None` unless it is a generation with `use_idle_gpus`
+/// whose prompts a trainer has counted.
 #[must_use]
 pub fn saved_prompts(job: &Job) -> Option<u64> {
     if !job.uses_workers() {
@@ -131,15 +156,18 @@ pub fn saved_prompts(job: &Job) -> Option<u64> {
     Some(job.finished_parts().prompts(job.part_size()?))
 }
 
-/// Returns the agents on which a job has workers, or after its end those of its recorded attempts.
-/// It is `None` for a job that uses no workers.
+/// Returns the agents on which a job has trainers, or after its end those on which it had any.
+/// It is `None` for a job without `use_idle_gpus`.
 #[must_use]
 pub fn agents_of_workers(state: &State, id: JobId) -> Option<Vec<&AgentName>> {
-    let job = state.job(id).filter(|job| job.uses_workers())?;
+    let job = state.job(id).filter(|job| job.uses_workers() || job.trains_with_workers())?;
     let mut agents = if job.is_final() {
-        Vec::from_iter(job.attempts.iter().map(|attempt| &attempt.agent))
+        Vec::from_iter(
+            job.attempts.iter().map(|attempt| &attempt.agent).chain(job.ended_workers.keys()),
+        )
     } else {
-        Vec::from_iter(state.workers_of(id).filter_map(|worker| Some(&worker.lease()?.agent)))
+        let trainers = state.workers_of(id).chain([job]);
+        Vec::from_iter(trainers.filter_map(|it| Some(&it.lease()?.agent)))
     };
     agents.sort_unstable();
     agents.dedup();
@@ -157,9 +185,14 @@ impl State {
         self.job(self.workers.get(&id)?.whole)
     }
 
-    /// Returns whether any job may need workers now.
+    /// Returns whether any job has workers, or has all its parts from them.
     pub fn has_job_on_several_gpus(&self) -> bool {
-        self.on_several_gpus().next().is_some()
+        !self.workers.is_empty() || !self.index.wholes.is_empty()
+    }
+
+    /// Returns the job itself, or the first worker of a generation. Users see its GPU as that of the job.
+    pub(crate) fn shown_trainer<'a>(&'a self, job: &'a Job) -> &'a Job {
+        self.workers_of(job.id).next().filter(|_| job.lease().is_none()).unwrap_or(job)
     }
 
     /// Iterates over the workers of a job, oldest first.
@@ -170,7 +203,9 @@ impl State {
     /// Returns the specification that the agent of a job or a worker gets.
     pub fn spec_for_agent(&self, job: &Job) -> JobSpec {
         let mut spec = job.attempt_spec();
-        if let (Work::Train { recipe }, Some(share)) = (&mut spec.work, self.workers.get(&job.id)) {
+        if let (Work::Train { recipe }, Some(share)) = (&mut spec.work, self.workers.get(&job.id))
+            && recipe.generates_in_parts()
+        {
             **recipe = recipe.clone().with_first_part(share.parts.start);
         }
         spec
@@ -243,7 +278,19 @@ impl State {
 
     /// Returns whether a job is a worker without which its job would still have a GPU.
     pub(crate) fn is_spare_worker(&self, job: &Job) -> bool {
-        job.is_worker() && self.staying_workers(self.whole_job(job.id)).any(|it| it.id != job.id)
+        let has_other = || self.staying_workers(self.whole_job(job.id)).any(|it| it.id != job.id);
+        job.is_worker() && (job.trains_with_workers() || has_other())
+    }
+
+    /// Iterates over the jobs that have workers, or may get further ones.
+    pub(crate) fn takers_of_idle_gpus(&self) -> impl Iterator<Item = &Job> {
+        self.on_several_gpus().chain(self.leads())
+    }
+
+    /// Returns the ID of a new worker, which no job gets.
+    pub(in crate::state) fn next_worker_id(&mut self) -> JobId {
+        self.last_worker = (self.last_worker + 1).max(WORKER_ID_MIN + self.clock_ms);
+        JobId(self.last_worker)
     }
 
     /// Derives the roles of a state that was read from a snapshot.

@@ -133,12 +133,14 @@ fn is_active(job: &Job) -> bool {
     matches!(job.phase.kind(), JobPhase::Queued | JobPhase::Assigned | JobPhase::Running)
 }
 
-/// Returns whether one of the `agents` lends an idle GPU that none of the `waiting` trials fits.
+/// Returns whether one of the `agents` lends a GPU that none of the `waiting` trials fits, and that is idle apart
+/// from workers.
 fn has_starved_gpu(state: &State, agents: &[&Agent], waiting: &[&Job]) -> bool {
     let requests = Vec::from_iter(waiting.iter().map(|job| ResourceRequest::for_job(job)));
     let mut idle = agents
         .iter()
-        .filter(|it| it.allocations.jobs() == 0 && state.is_open(it, state.clock_ms()))
+        .filter(|it| state.jobs_on(&it.name).all(|job| state.is_spare_worker(job)))
+        .filter(|it| state.is_open(it, state.clock_ms()))
         .filter(|it| !it.has_other_protocol());
     idle.any(|agent| requests.iter().all(|it| state.fit(it, &Room::without_jobs(agent)).is_err()))
 }

@@ -252,7 +252,7 @@ function jobLink(job, href = `/jobs/${job.id}`) {
 }
 const tagLinks = (tags = []) => tags.map((tag) => html`<a class="tag" href="/jobs?${parameters({ tag })}">${tag}</a> `);
 const gpuName = ({ name, device }) => `${name.replace("NVIDIA ", "").replace("GeForce ", "")}${device === "cpu" ? " (on CPU)" : ""}`;
-// A generation with `use_idle_gpus` has `agents`.
+// A job with `use_idle_gpus` has `agents`.
 const agentNames = (job) => job.agents?.join(", ") || job.agent;
 const placement = (job) => [agentNames(job), job.device === "cpu" && job.phase !== "queued" && (job.agent || job.started_ms) && "(CPU)"].filter(Boolean).join(" ");
 const estimatedFor = (device) => ({ cpu: "estimated for a CPU", cuda: "estimated for a GPU" })[device] || "estimated";

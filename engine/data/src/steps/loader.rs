@@ -128,6 +128,38 @@ impl Loader {
         }
     }
 
+    /// Arranges any `sequences` in passes that are no larger than those of a step.
+    ///
+    /// # Errors
+    /// If the data set lacks one of them, or rows cannot be read back.
+    pub fn passes_of(&self, sequences: &[usize]) -> Result<Vec<TokenBatch>> {
+        let steps = self.checked(sequences)?.chunks(self.step_rows()).map(|it| self.passes(it));
+        Ok(steps.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+    }
+
+    /// Returns the one pass that has these `sequences`, which share no prompt.
+    ///
+    /// # Errors
+    /// As [`Self::passes_of`].
+    pub fn pass_of(&self, sequences: &[usize]) -> Result<TokenBatch> {
+        self.data.batch(self.checked(sequences)?)
+    }
+
+    /// Returns the computed tokens of `sequences`, if they share no prompt.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn tokens_computed_of(&self, sequences: &[usize]) -> Result<usize> {
+        sequences.iter().map(|i| self.data.tokens_computed_of(*i)).sum()
+    }
+
+    fn checked<'s>(&self, sequences: &'s [usize]) -> Result<&'s [usize]> {
+        match sequences.iter().find(|i| **i >= self.data.len()) {
+            Some(i) => Err(BasicError::internal(format!("the data set has no sequence {i}"))),
+            None => Ok(sequences),
+        }
+    }
+
     /// Splits a step into micro-batches and these into sub-batches.
     fn sub_batches<'s>(&self, step: &'s [usize]) -> Result<Vec<&'s [usize]>> {
         let mut sub_batches = Vec::new();

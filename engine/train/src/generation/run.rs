@@ -84,7 +84,7 @@ pub(crate) fn generate(
     if recipe.keys().first_part.is_some() {
         let message = format!("starting at prompt {} of {steps_total}", output.done() + 1);
         observer.event(TrainerEvent::Log { message });
-    } else if recipe.uses_idle_gpus() {
+    } else if recipe.generates_in_parts() {
         observer.notice(Notice::note("`use_idle_gpus` has no effect outside a fleet"));
     }
     observer.event(TrainerEvent::Started { step: output.done() as u64, steps_total });

@@ -17,9 +17,10 @@ use fleetune_data::Dataset;
 use fleetune_data::batch::TokenBatch;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::recipe::Objective;
+use serde::{Deserialize, Serialize};
 
 use self::completions::{CompletionObjective, CompletionScoring};
-pub(crate) use self::reference::Reference;
+pub(crate) use self::reference::{Logps, Reference};
 use self::reward::RewardObjective;
 use crate::objective::MetricAccumulator;
 use crate::result_cache::ResultCache;
@@ -36,7 +37,7 @@ pub(super) enum ObjectiveRunner<'a> {
 }
 
 /// State of the model that computes a micro-batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Weights {
     /// As before the first step, so the model is its own reference.
     Initial,
@@ -44,12 +45,20 @@ pub(crate) enum Weights {
     Trained,
 }
 
-/// Loss and metrics of one micro-batch.
+/// Loss and metrics of one micro-batch, or the sums of several.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MicroBatchResult {
     /// Unscaled sum over the units, in nats.
     pub(super) loss: f64,
     /// Metrics other than the loss.
     pub(super) metrics: MetricAccumulator,
+}
+
+impl MicroBatchResult {
+    pub(super) fn merge(&mut self, other: Self) {
+        self.loss += other.loss;
+        self.metrics.merge(other.metrics);
+    }
 }
 
 impl<'a> ObjectiveRunner<'a> {
@@ -167,6 +176,19 @@ impl<'a> ObjectiveRunner<'a> {
         match self {
             Self::Text { .. } | Self::Reward(_) => Ok(()),
             Self::Completions(answers) => answers.keep_reference(model, batch, weights),
+        }
+    }
+
+    /// Returns the kept reference log-probabilities of a sequence.
+    pub(super) fn reference_of(&self, sequence: usize) -> Option<Logps> {
+        let Self::Completions(answers) = self else { return None };
+        answers.reference.get(&[sequence])?.pop()
+    }
+
+    /// Keeps `logps` as the reference of a sequence, unless it has one.
+    pub(super) fn keep_reference_of(&mut self, sequence: usize, logps: Logps) {
+        if let Self::Completions(answers) = self {
+            answers.reference.keep(&[sequence], &[logps]);
         }
     }
 

@@ -23,7 +23,7 @@ const TENSOR: &str = "reference_logps";
 const INPUTS: &str = "inputs";
 
 /// Log-probabilities of both completions of a sequence, in nats.
-pub(super) type Logps = [f64; 2];
+pub(crate) type Logps = [f64; 2];
 
 /// Weights that give the reference log-probabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

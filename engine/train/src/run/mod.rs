@@ -8,6 +8,7 @@ mod progress;
 mod start;
 mod step;
 mod summary;
+mod worker;
 
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::{TrainOrder, TrainSummary};
@@ -15,6 +16,7 @@ use fleetune_shared::{TrainOrder, TrainSummary};
 pub(crate) use self::checkpoints::OPTIMIZER;
 pub(crate) use self::start::Start;
 pub(crate) use self::summary::{Timing, summary};
+pub use self::worker::work;
 use crate::answering::tools::require_toolbox;
 use crate::result_cache::KnownHashes;
 use crate::setup::Setup;

@@ -14,8 +14,8 @@ use super::progress::Run;
 use super::start::Start;
 use super::summary::Timing;
 use crate::checkpoint::state::State;
-use crate::checkpoint::{self, Rotation};
-use crate::dataset_steps::DatasetSteps;
+use crate::checkpoint::{self, Inputs, Rotation};
+use crate::dataset_steps::{DatasetSteps, PassSettings};
 use crate::initial_weights::InitialWeights;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
@@ -62,14 +62,14 @@ pub(super) fn open<'a>(
     }
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
-            inputs.shared_prompts =
-                prompt_sharing::record(start.earlier_inputs(), setup, &model, order.device);
-            let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
-            let filled = filled_passes::tokens(&inputs, setup, &model, order.device);
-            let passes = (sharing, filled, products);
-            let resumed = folder.map(|_| state.cursor);
-            let cache = cache.clone();
-            Box::new(DatasetSteps::open(order, setup, passes, rows, resumed, checks_gpu, cache)?)
+            let settings = row_settings(order, setup, &model, (start, &mut inputs), products);
+            let (resumed, cache) = (folder.map(|_| state.cursor), cache.clone());
+            let mut steps =
+                DatasetSteps::open(order, setup, settings, rows, resumed, checks_gpu, cache)?;
+            if let Some(links) = observer.links() {
+                steps.lead(links, steps.greeting(setup, &model, products));
+            }
+            Box::new(steps)
         }
         TrainingData::Prompts(prompts) => {
             Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)
@@ -126,6 +126,24 @@ pub(super) fn open<'a>(
         source.use_initial_weights(model, steps, observer).map_err(|halt| halt.into_error(0))?;
     }
     Ok(run)
+}
+
+/// Returns how a run on rows forms its passes, and records that in its `inputs`.
+pub(super) fn row_settings(
+    order: &TrainOrder,
+    setup: &Setup,
+    model: &Model,
+    (start, inputs): (&Start, &mut Inputs),
+    products: Products,
+) -> PassSettings {
+    inputs.shared_prompts =
+        prompt_sharing::record(start.earlier_inputs(), setup, model, order.device);
+    PassSettings {
+        sharing: PromptSharing::of(inputs.shared_prompts, setup, model, order.device),
+        filled: filled_passes::tokens(inputs, setup, model, order.device),
+        products,
+        has_terms_per_pass: setup.has_terms_per_pass(model.spec()),
+    }
 }
 
 /// Makes the comparisons of precision that are due, if the base has trained weights.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::interruption::{recipe, resumes};
 use super::{Scenario, fixture};
 
-fn on(family: &str, mut keys: Value) -> Scenario {
+pub(crate) fn on(family: &str, mut keys: Value) -> Scenario {
     (keys["max_length"], keys["over_length"]) = (json!(256), json!("truncate"));
     let rows = fixture("train/tiny-llama/rows.jsonl");
     Scenario::new(&fixture(&format!("families/{family}/model")), &rows, keys)

@@ -19,7 +19,7 @@ fn scenario_on(family: &str, rows: &Path, more: &Value) -> Scenario {
 }
 
 /// Returns a run on the six rows of a family.
-fn scenario(family: &str, mut keys: Value) -> Scenario {
+pub(crate) fn scenario(family: &str, mut keys: Value) -> Scenario {
     keys["assistant_only_loss"] = true.into();
     scenario_on(family, &fixture(&format!("vision/{family}/rows.jsonl")), &keys)
 }

@@ -47,6 +47,7 @@ mod tool_formats;
 mod tool_runs;
 mod weights;
 mod whole_scores;
+mod workers;
 
 use std::path::{Path, PathBuf};
 

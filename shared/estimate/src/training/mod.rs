@@ -37,6 +37,9 @@ use crate::{BF16, F32, HostMemory, TOKENIZER};
 const READ_BYTES: u64 = 1 << 20;
 /// Bytes of kept activations for each byte that is allowed for the small gaps between them.
 const KEPT_PER_GAP: u64 = 64;
+/// Copies of the trained tensors that a trainer with workers holds in host memory: one that it sends, one that
+/// arrives, and the sum.
+const EXCHANGED_COPIES: u64 = 3;
 /// Multiple to which the rows of a factor in INT8 are filled up.
 const INT8_GROUP: u64 = 64;
 
@@ -104,6 +107,8 @@ impl<'a> Training<'a> {
             ..Estimate::default()
         };
         let always = tower.as_ref().map_or(text, |tower| tower.beside(text));
+        let exchanges = device == Device::Cpu && recipe.trains_with_workers();
+        let exchanged = if exchanges { EXCHANGED_COPIES * F32 * trainable.all } else { 0 };
         Self {
             base,
             trainable,
@@ -112,9 +117,10 @@ impl<'a> Training<'a> {
             // The trial pass of a task that generates answers always has all gradients beside it.
             accumulates: recipe.batching.accumulation > 1
                 || batch.is_part
-                || recipe.samples_answers(),
+                || recipe.samples_answers()
+                || recipe.trains_with_workers(),
             always,
-            buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
+            buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass) + exchanged,
             gaps_in_block: gaps_in_block(base, &pass),
             blocks: Blocks::new(pass, tower.as_ref().is_some_and(Tower::trains)),
             sub_batch_tokens,

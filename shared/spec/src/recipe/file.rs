@@ -513,10 +513,12 @@ pub struct RecipeKeys {
     /// It counts the token or text that ends the completion, since one label can begin another. It is
     /// the value before `temperature`, penalties and `response_format`, and is not calibrated.
     pub with_probability: Option<bool>,
-    /// `generate`: let a job also run on all idle GPUs that can hold it. Default: false.
+    /// Let a job also run on idle GPUs that can hold it. Default: false.
     ///
-    /// It stays one job, and [gives those GPUs back](job-rules.md#generation-on-several-gpus) to jobs
-    /// that wait.
+    /// It applies to [`generate`](job-rules.md#generation-on-several-gpus), and to
+    /// [SFT, the preference methods and reward models](job-rules.md#training-on-several-gpus) with an adapter.
+    /// The job stays one job, and gives those GPUs back to jobs that wait. The rounding of a training then
+    /// depends on the GPUs that took part.
     pub use_idle_gpus: Option<bool>,
     /// `generate`: the part of the prompts at which one GPU of such a job begins. Fleetune sets this
     /// key, so leave it out.

@@ -15,9 +15,14 @@ pub fn refuse_first_part(keys: &RecipeKeys) -> Result<(), &'static str> {
 }
 
 impl Recipe {
-    /// Returns whether the recipe has the key.
-    pub fn uses_idle_gpus(&self) -> bool {
-        self.keys.use_idle_gpus == Some(true)
+    /// Returns whether it is a generation with the key. Workers compute all its parts.
+    pub fn generates_in_parts(&self) -> bool {
+        self.keys.use_idle_gpus == Some(true) && self.kind().makes_rows()
+    }
+
+    /// Returns whether it is a training with the key. Workers compute rows for its own trainer.
+    pub fn trains_with_workers(&self) -> bool {
+        self.keys.use_idle_gpus == Some(true) && !self.kind().makes_rows()
     }
 
     /// Returns the recipe for one GPU, which begins at this part.

@@ -107,6 +107,14 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         ],
     },
     MetricGroup {
+        title: "Several GPUs",
+        scope: "A job reports these if it [trains on idle GPUs](job-rules.md#training-on-several-gpus).",
+        metrics: &[
+            neutral(&["gpus"], "GPUs whose rows the step has counted."),
+            neutral(&["gpu_speedup"], "Time that the job's own GPU needs for as many tokens in steps that it computes alone, divided by the time of this step. Both leave out the optimizer."),
+        ],
+    },
+    MetricGroup {
         title: "Mixture of experts",
         scope: "`sft` reports this while it balances the experts of a model.",
         metrics: &[

@@ -360,13 +360,6 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     });
     assert_eq!(["phase", "status"].map(|key| fleet.0.show(job)[key].clone()), ["running"; 2]);
     assert_eq!(fleet.run(&format!("job explain {job}"))["placed_on"], "one");
-    for command in ["cancel", "explain"] {
-        fleet.says(
-            &format!("job {command} {}", job + 1),
-            false,
-            &format!("an attempt of job {job}"),
-        );
-    }
     fleet.0.kill_coordinator();
     fleet.0.kill_agent("one");
     fleet.0.start_coordinator();

@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{Submitted, note_repeated_trials};
-use crate::output::uses_idle_gpus;
+use crate::output::generates_in_parts;
 use crate::recipe::SetArgs;
 
 /// Continue stopped, cancelled, failed or pruned jobs from their checkpoints, as new jobs.
@@ -67,7 +67,7 @@ impl Resume {
             Box::pin(note_repeated_trials(&client, std::slice::from_ref(&job), &new, output))
                 .await?;
             if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
-                let from = if uses_idle_gpus(&job) {
+                let from = if generates_in_parts(&job) {
                     "with all its saved rows".into()
                 } else {
                     format!("after step {step}")

@@ -1,28 +1,32 @@
-//! Workers on idle GPUs, for the jobs with `use_idle_gpus` that already have one.
+//! Workers on idle GPUs, for the jobs with `use_idle_gpus` that already have a GPU.
 //!
 //! A GPU is idle if no other work wants it, which [`Outlook`] tells. This runs after the placement of waiting
 //! jobs, and makes the first of these changes that is due:
 //!
-//! 1. A worker that is in the way of other work ends after its present part.
-//! 2. An idle GPU gets parts that have no worker, or else the last parts of the worker that would end last.
-//! 3. A worker ends after its present part if its job owes the GPU to another such job ([`sharing`]).
+//! 1. A worker that is in the way of other work ends: that of a generation after its present part, and that of
+//!    a training at once.
+//! 2. An idle GPU joins a training. For a generation it gets parts that have no worker, or else the last parts
+//!    of the worker that would end last.
+//! 3. A worker ends if its job owes the GPU to another such job ([`sharing`]).
 
+pub(crate) mod lead;
 mod paces;
 mod sharing;
 mod split;
+mod taker;
 
 use std::cmp::Reverse;
 
 pub use self::paces::Paces;
 use self::paces::StepOf;
 use self::sharing::Shares;
-use self::split::{Position, Split};
+use self::taker::{Holder, Taker};
 use super::moves::next_move;
 use super::outlook::{Leave, Outlook};
 use super::{Decision, agents, assignments_now, open_agents};
 use crate::Liveness;
 use crate::state::workers::WorkerChange;
-use crate::state::{Command, State};
+use crate::state::{Command, Job, State};
 
 /// Returns the next change of workers, with the command of its entry. `moves_jobs` tells whether the leader
 /// moves running jobs, which may then want a worker's GPU.
@@ -36,8 +40,7 @@ pub fn next_change(
     now_ms: u64,
 ) -> Option<(Command, WorkerChange)> {
     paces.observe(state, step_of, now_ms);
-    let jobs =
-        Vec::from_iter(state.on_several_gpus().filter_map(|it| Split::of(state, it, step_of)));
+    let jobs = Taker::all(state, step_of);
     // A job that can start at once needs no worker's GPU, and its start causes another call.
     let is_start = |command: &Command| matches!(command, Command::Assign { .. });
     if jobs.is_empty() || assignments_now(state, liveness, now_ms).iter().any(is_start) {
@@ -62,26 +65,28 @@ struct Round<'a> {
     state: &'a State,
     liveness: &'a Liveness,
     paces: &'a Paces,
-    jobs: Vec<Split<'a>>,
+    jobs: Vec<Taker<'a>>,
     outlook: Outlook,
     now_ms: u64,
 }
 
 impl<'a> Round<'a> {
-    fn workers(&self) -> impl Iterator<Item = (&Split<'a>, &Position<'a>)> {
-        self.jobs.iter().flat_map(|job| job.workers.iter().map(move |worker| (job, worker)))
+    fn workers(&self) -> impl Iterator<Item = (&'a Job, Holder<'a>)> {
+        self.jobs
+            .iter()
+            .flat_map(|it| it.workers(self.state).into_iter().map(|worker| (it.job(), worker)))
     }
 
     fn end_for_other_work(&self) -> Option<WorkerChange> {
-        self.outlook.leaving().find_map(|(id, leave)| {
-            self.workers().find(|(_, it)| it.worker.id == id)?.1.shortened(leave)
-        })
+        self.outlook
+            .leaving()
+            .find_map(|(id, leave)| self.workers().find(|(_, it)| it.worker.id == id)?.1.end(leave))
     }
 
     /// Returns the jobs in the order in which they get further GPUs.
-    fn in_order(&self, shares: &Shares<'_>) -> Vec<&Split<'a>> {
+    fn in_order(&self, shares: &Shares<'_>) -> Vec<&Taker<'a>> {
         let mut jobs = Vec::from_iter(self.jobs.iter().filter(|it| it.may_grow(self.now_ms)));
-        jobs.sort_by_key(|it| shares.order(it.job));
+        jobs.sort_by_key(|it| shares.order(it.job()));
         jobs
     }
 
@@ -89,12 +94,12 @@ impl<'a> Round<'a> {
         let Self { state, outlook, now_ms, .. } = self;
         let open = open_agents(state, self.liveness, *now_ms);
         let empty = Vec::from_iter(open.filter(|it| it.allocations.jobs() == 0));
-        self.in_order(&Shares::of(state, *now_ms)).into_iter().find_map(|split| {
+        self.in_order(&Shares::of(state, *now_ms)).into_iter().find_map(|taker| {
             let idle =
-                Vec::from_iter(empty.iter().copied().filter(|it| !outlook.wants(it, split.job)));
-            let user = &split.job.spec.user;
+                Vec::from_iter(empty.iter().copied().filter(|it| !outlook.wants(it, taker.job())));
+            let user = &taker.job().spec.user;
             let is_allowed = outlook.allows_worker(state, user, state.gpus_in_use(user));
-            is_allowed.then(|| split.further_worker(state, &idle, self.paces, *now_ms))?
+            is_allowed.then(|| taker.further_worker(state, &idle, self.paces, *now_ms))?
         })
     }
 
@@ -107,29 +112,29 @@ impl<'a> Round<'a> {
         let (mut shares, model) = (Shares::of(self.state, self.now_ms), self.state.speed_model());
         let mut workers = Vec::from_iter(self.workers());
         workers.sort_by_cached_key(|(giver, it)| {
-            let goes_on = it.shortened(Leave::AfterPart).is_some();
-            (goes_on, Reverse(shares.order(giver.job)), Reverse(model.card(it.agent).rank()))
+            let goes_on = it.end(Leave::AfterPart).is_some();
+            (goes_on, Reverse(shares.order(giver)), Reverse(model.card(it.agent).rank()))
         });
-        for (giver, position) in workers {
-            let vram_bytes = position.worker.lease()?.vram_bytes.0;
+        for (giver, holder) in workers {
+            let vram_bytes = holder.worker.lease()?.vram_bytes.0;
             let Some(taker) = self.in_order(&shares).into_iter().find(|taker| {
-                let (user, gpus) = (&taker.job.spec.user, shares.gpus_beside(taker.job, giver.job));
-                shares.owes(giver.job, taker.job, vram_bytes)
+                let (user, gpus) = (&taker.job().spec.user, shares.gpus_beside(taker.job(), giver));
+                shares.owes(giver, taker.job(), vram_bytes)
                     && self.outlook.allows_worker(self.state, user, gpus)
-                    && self.could_replace(taker, position)
+                    && self.could_replace(taker, &holder)
             }) else {
                 continue;
             };
-            if let Some(change) = position.shortened(Leave::AfterPart) {
+            if let Some(change) = holder.end(Leave::AfterPart) {
                 return Some(change);
             }
-            shares.pass(giver.job, taker.job, vram_bytes);
+            shares.pass(giver, taker.job(), vram_bytes);
         }
         None
     }
 
     /// Returns whether a job would get a worker on the GPU that another job's worker leaves.
-    fn could_replace(&self, taker: &Split<'_>, leaving: &Position<'_>) -> bool {
+    fn could_replace(&self, taker: &Taker<'_>, leaving: &Holder<'_>) -> bool {
         let mut then = self.state.clone();
         then.foresee_leaving(leaving.worker.id);
         let agent = then.agent(&leaving.agent.name).filter(|it| self.liveness.is_online(it));

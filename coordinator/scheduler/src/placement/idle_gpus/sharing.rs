@@ -23,10 +23,12 @@ struct UserShare {
 impl<'a> Shares<'a> {
     pub(super) fn of(state: &'a State, now_ms: u64) -> Self {
         let (mut workers, mut users) = (BTreeMap::new(), BTreeMap::new());
-        for job in state.on_several_gpus() {
+        for job in state.takers_of_idle_gpus() {
             let user = job.spec.user.as_str();
             let usage = state.fair_share_usage(user, now_ms);
-            workers.insert(job.id, state.staying_workers(job.id).count());
+            // The own GPU of a training counts as one of its workers.
+            workers
+                .insert(job.id, state.staying_workers(job.id).count() + usize::from(job.is_lead()));
             users.insert(user, UserShare { usage, gpus: state.gpus_in_use(user) });
         }
         Self { workers, users }

@@ -176,12 +176,12 @@ impl State {
         let due = self.index.limited.deadlines.iter().take_while(move |(ms, _)| *ms <= now_ms);
         // The limit counts all workers of a job together.
         let is_used_up = move |job: &&Job| {
-            let most =
-                self.limits.of_job(&job.spec).job_ms_max.filter(|_| job.deadline_ms().is_none());
+            let is_listed = job.deadline_ms().is_some_and(|ms| ms <= now_ms) || job.stop.is_some();
+            let most = self.limits.of_job(&job.spec).job_ms_max.filter(|_| !is_listed);
             most.is_some_and(|most| self.whole_gpu_ms(job, now_ms) >= most)
         };
         let alone = due.filter_map(|(_, id)| self.job(*id)).filter(|job| !job.is_worker());
-        alone.chain(self.on_several_gpus().filter(is_used_up))
+        alone.chain(self.takers_of_idle_gpus().filter(is_used_up))
     }
 
     pub(in crate::state) fn change_limits(&mut self, change: &LimitsChange) -> Outcome {

@@ -23,6 +23,7 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::ended_worker::EndedWorker;
 use super::host_need::HostNeed;
 use crate::oom_retry::OomRetry;
 use crate::state::{Avoid, StoredSpec};
@@ -71,7 +72,7 @@ pub struct Job<S = StoredSpec> {
     /// Latest ended attempts.
     #[serde(default)]
     pub attempts: Vec<AttemptRecord>,
-    /// Time on GPUs of the earlier attempts, whose records were dropped, in milliseconds.
+    /// Time on GPUs without a record: of earlier attempts, and of the workers of a training, in milliseconds.
     #[serde(default)]
     pub gpu_ms_unrecorded: u64,
     /// Effect of its user's limits.
@@ -101,6 +102,9 @@ pub struct Job<S = StoredSpec> {
     /// Named checkpoints of a loop, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saves: Vec<SavedCheckpoint>,
+    /// The ended workers of a training, by agent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ended_workers: BTreeMap<AgentName, EndedWorker>,
 }
 
 /// Request to end a job before its last step.
@@ -392,6 +396,7 @@ impl Job {
     /// Shifts the times that decisions depend on.
     pub(in crate::state) fn move_times(&mut self, moved: impl Fn(u64) -> u64) {
         self.submitted_ms = moved(self.submitted_ms);
+        self.ended_workers.values_mut().for_each(|it| it.failed_ms = moved(it.failed_ms));
         self.started_ms = self.started_ms.map(&moved);
         self.retry_ms = moved(self.retry_ms);
         for avoid in self.avoids.values_mut() {

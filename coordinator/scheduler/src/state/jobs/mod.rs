@@ -1,6 +1,7 @@
 //! Stored jobs, and the indexes of their lists.
 
 pub mod defaults;
+pub mod ended_worker;
 pub mod ending;
 pub(crate) mod faults;
 pub(super) mod host_need;

@@ -122,6 +122,7 @@ impl<S> Job<S> {
             stop: self.stop,
             resumed_from: self.resumed_from,
             keeps_checkpoint: self.keeps_checkpoint,
+            ended_workers: self.ended_workers,
             annotation: self.annotation,
             saves: self.saves,
         }

@@ -24,6 +24,7 @@ use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
 use crate::state::jobs::faults::retry_after_ms;
 use crate::state::queue::admission;
 use crate::state::queue::offloading::with_recipe;
+use crate::state::workers::WorkerChange;
 use crate::state::{
     Command, Job, Phase, Report, ReservationBasis, ResourceRequest, StageStart, State, TrialStart,
 };
@@ -82,6 +83,13 @@ pub(in crate::state) struct Placement {
     pub(in crate::state) duration_ms: Option<u64>,
     /// Highest attempt with this job number that the agent had from elsewhere, or 0.
     pub(in crate::state) fenced: Attempt,
+    /// Whether a worker that it creates gets an ID apart from the numbers of jobs. Earlier leaders gave it
+    /// the next number.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::state) numbers_apart: bool,
+    /// For a worker of a training: the attempt of that job which it joins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) joins: Option<Attempt>,
 }
 
 /// Decision about a report.
@@ -180,7 +188,10 @@ impl State {
             ) => {
                 refusals = self.refusals(std::slice::from_ref(spec), too_large);
             }
-            Some(Command::Assign { job, agent, .. }) => placement = self.placement(*job, agent),
+            Some(Command::Assign { job, agent, .. }) => {
+                let joins = changes.contains(&Command::Workers(WorkerChange::Join { job: *job }));
+                placement = self.placement(*job, agent, joins);
+            }
             Some(Command::Report { agent, job, attempt, report, now_ms }) => {
                 let job = self.job(*job).filter(|_| self.is_live(agent, *job, *attempt));
                 consequences = job.map(|job| self.consequences(job, report, *now_ms, estimator));
@@ -213,7 +224,7 @@ impl State {
         refusals
     }
 
-    fn placement(&self, id: JobId, name: &AgentName) -> Option<Placement> {
+    fn placement(&self, id: JobId, name: &AgentName, joins: bool) -> Option<Placement> {
         let (job, agent) = (self.job(id)?, self.agent(name)?);
         let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));
         let request = ResourceRequest::for_job(job);
@@ -239,6 +250,8 @@ impl State {
             },
             duration_ms: self.ms_expected(job, agent),
             fenced: fenced.map(|it| it.attempt).max().unwrap_or_default(),
+            numbers_apart: joins || job.uses_workers(),
+            joins: joins.then_some(job.attempt),
         })
     }
 

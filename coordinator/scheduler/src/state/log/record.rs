@@ -126,6 +126,10 @@ impl Job {
         if self.spec.kind().serves() || self.spec.kind().is_scripted() || self.offloads() {
             return None;
         }
+        // A lead may never compute its largest pass, and a worker has no optimizer.
+        if self.trains_with_workers() {
+            return None;
+        }
         // Reservations in old logs have no basis, so their GPU family is unknown.
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let Peak { bytes: peak, source } = measured.peak?;

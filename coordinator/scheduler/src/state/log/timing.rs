@@ -1,6 +1,6 @@
 //! The leader's reading of the time in a report.
 
-use fleetune_shared::JobId;
+use fleetune_shared::{Attempt, JobId};
 
 use crate::calibration::step_rates::StepRates;
 use crate::calibration::{AttemptTiming, RESTART_MS_ASSUMED, STEPS_MIN, TimingChange};
@@ -54,6 +54,11 @@ impl State {
         Some(time.run_ms.saturating_add(time.sharing_ms))
     }
 
+    /// Returns the name of an attempt in timings, whose job numbers also tell their age.
+    fn timed_attempt(&self, job: &Job) -> (JobId, Attempt) {
+        (self.whole_job(job.id), job.attempt)
+    }
+
     fn timing_change(
         &self,
         job: &Job,
@@ -62,11 +67,12 @@ impl State {
         rates: &StepRates,
         now_ms: u64,
     ) -> Option<TimingChange> {
-        let attempt = (job.id, job.attempt);
+        let attempt = self.timed_attempt(job);
         let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
         match report {
             Report::Started { .. } => {
-                let attempts: Vec<_> = self.sharers(agent).map(|it| (it.id, it.attempt)).collect();
+                let attempts: Vec<_> =
+                    self.sharers(agent).map(|it| self.timed_attempt(it)).collect();
                 (attempts.len() > 1).then_some(TimingChange::Shared(attempts))
             }
             Report::Checkpoint { artifact } if job.is_progress(artifact) => {
@@ -96,7 +102,10 @@ impl State {
         rates: &StepRates,
         now_ms: u64,
     ) -> Option<AttemptTiming> {
-        let (lease, kind, attempt) = (job.lease()?, job.work_kind(), (job.id, job.attempt));
+        if self.has_had_workers(job) {
+            return None;
+        }
+        let (lease, kind, attempt) = (job.lease()?, job.work_kind(), self.timed_attempt(job));
         let streams = job.level_on(agent).is_some_and(|level| level.blocks > 0);
         let Progress { began, last } = job.progress?;
         let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);

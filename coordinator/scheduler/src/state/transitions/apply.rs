@@ -233,8 +233,16 @@ impl State {
         now_ms: u64,
     ) -> JobId {
         self.next_job += 1;
-        let id = JobId(self.next_job);
-        let mut job = Job { trial, annotation, ..Job::accepted(id, spec, now_ms) };
+        self.insert_job(Job {
+            trial,
+            annotation,
+            ..Job::accepted(JobId(self.next_job), spec, now_ms)
+        })
+    }
+
+    /// Adds a new job or worker.
+    pub(in crate::state) fn insert_job(&mut self, mut job: Job) -> JobId {
+        let id = job.id;
         job.caps = self.limits.caps(&job);
         self.index.add(&mut job);
         self.jobs.insert(id, job.into());

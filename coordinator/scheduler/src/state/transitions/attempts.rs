@@ -45,7 +45,11 @@ impl State {
                 agent.allocations.jobs()
             )));
         }
-        if job.phase != Phase::Queued {
+        let is_open = match placement.joins {
+            Some(attempt) => job.is_lead() && job.attempt == attempt,
+            None => job.phase == Phase::Queued,
+        };
+        if !is_open {
             return Err(refuse(format!("it is {}", job.phase.as_str())));
         }
         if job.stop.is_some() {
@@ -59,7 +63,7 @@ impl State {
         {
             return Err(refuse(format!("it runs another job of `{label}`")));
         }
-        let attempt = job.attempt.max(placement.fenced).next();
+        let attempt = placement.joins.unwrap_or_else(|| job.attempt.max(placement.fenced).next());
         let since_ms = self.clock_ms;
         let lease = Lease {
             agent: name.clone(),
@@ -69,7 +73,7 @@ impl State {
             preempted_by: None,
             basis: placement.basis,
         };
-        let id = self.assignee(id);
+        let id = self.assignee(id, &placement);
         self.change(id, |job| {
             job.attempt = attempt;
             job.progress = None;

@@ -44,6 +44,7 @@ impl Job {
             annotation: Annotation::default(),
             keeps_checkpoint: false,
             saves: Vec::new(),
+            ended_workers: BTreeMap::new(),
         }
     }
 

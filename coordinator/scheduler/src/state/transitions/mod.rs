@@ -11,4 +11,5 @@ pub(crate) mod removal;
 pub mod siblings;
 pub(super) mod stop;
 pub mod temporary;
+mod training_workers;
 mod workers;

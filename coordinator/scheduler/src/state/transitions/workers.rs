@@ -7,19 +7,26 @@ use fleetune_shared::{AgentName, Artifact, ArtifactKind, AttemptEnd, FailureKind
 
 use crate::state::effect::{Outcome, done};
 use crate::state::jobs::job::Role;
+use crate::state::log::entry::Placement;
 use crate::state::log::record::Measured;
 use crate::state::workers::{Share, WorkerChange, saved_prompts};
 use crate::state::{Effect, Failure, Job, Phase, Progress, Refusal, Report, State, StopReason};
 
 impl State {
-    /// Returns the job that gets an assignment of `id`: a new worker if it uses those, and else itself.
-    /// The worker has the first open parts, if any.
-    pub(in crate::state) fn assignee(&mut self, id: JobId) -> JobId {
-        let Some(whole) = self.job(id).filter(|it| it.uses_workers()).cloned() else { return id };
-        let parts = self.open_parts(&whole).unwrap_or_default();
+    /// Returns the job that gets an assignment of `id`: a new worker if it uses those or the `placement` joins
+    /// it, and else itself. The worker of a generation has the first open parts, if any.
+    pub(in crate::state) fn assignee(&mut self, id: JobId, placement: &Placement) -> JobId {
+        let takes_worker = |job: &&Job| job.uses_workers() || placement.joins.is_some();
+        let Some(whole) = self.job(id).filter(takes_worker).cloned() else { return id };
+        let parts = self.open_parts(&whole).filter(|_| whole.uses_workers()).unwrap_or_default();
         let mut spec = whole.spec.to_spec();
         spec.sweep = None;
-        let worker = self.accept(spec, None, Default::default(), whole.submitted_ms);
+        let worker = if placement.numbers_apart {
+            let worker = Job::accepted(self.next_worker_id(), spec, whole.submitted_ms);
+            self.insert_job(worker)
+        } else {
+            self.accept(spec, None, Default::default(), whole.submitted_ms)
+        };
         self.change(worker, |job| {
             job.caps.role = Role::Worker;
             (job.oom_retry, job.avoids) = (whole.oom_retry, whole.avoids);
@@ -32,9 +39,13 @@ impl State {
     /// Notes the start of a worker's trainer. Returns the report that applies: a failure if that trainer
     /// counts other prompts than earlier ones, and else `report`.
     pub(in crate::state) fn note_worker_start(&mut self, id: JobId, report: Report) -> Report {
-        let (Report::Started { steps_total }, Some(share)) =
-            (&report, self.workers.get(&id).cloned())
-        else {
+        let (Report::Started { steps_total }, Some(share)) = (
+            &report,
+            self.workers
+                .get(&id)
+                .filter(|it| self.job(it.whole).is_some_and(Job::uses_workers))
+                .cloned(),
+        ) else {
             return report;
         };
         let known = self.job(share.whole).and_then(|it| it.steps_total).unwrap_or(*steps_total);
@@ -79,6 +90,13 @@ impl State {
                 share.parts.end = share.parts.end.min(end);
                 share.whole
             }
+            WorkerChange::Join { job } => job,
+            WorkerChange::Leave { worker } => {
+                self.job_of_worker(worker)
+                    .filter(|it| it.is_lead())
+                    .ok_or(Refusal::UnknownJob(worker))?;
+                return done(self.end_training_worker(worker));
+            }
             WorkerChange::Succeed { job, artifact, summary, work_hash } => {
                 self.join_parts(job, |job, agent| {
                     (job.failure, job.checkpoint) = (None, None);
@@ -112,16 +130,21 @@ impl State {
 
     /// Draws the consequences of an entry's `effects` for workers and their jobs, and adds its own.
     pub(in crate::state) fn settle_workers(&mut self, effects: &mut Vec<Effect>) {
-        if self.workers.is_empty() && self.index.wholes.is_empty() {
+        if !self.has_job_on_several_gpus() {
             return;
         }
         let changed = effects.iter().filter_map(|effect| match effect {
             Effect::JobChanged(id) => Some(self.whole_job(*id)),
             _ => None,
         });
-        let has_workers = |id: &JobId| self.job(*id).is_some_and(Job::uses_workers);
-        for whole in BTreeSet::from_iter(changed.filter(has_workers)) {
+        for whole in BTreeSet::from_iter(changed) {
             let workers = Vec::from_iter(self.workers_of(whole).map(|it| it.id));
+            if !self.job(whole).is_some_and(Job::uses_workers) {
+                for id in workers {
+                    effects.extend(self.follow_lead(id, whole));
+                }
+                continue;
+            }
             workers.iter().for_each(|id| self.pass_to_whole(*id, whole));
             for id in workers {
                 effects.extend(self.follow_whole(id, whole));

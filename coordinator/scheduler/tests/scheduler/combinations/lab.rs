@@ -21,7 +21,8 @@ use super::models::Models;
 use super::promises;
 use super::study::{STEPS, Study, file};
 use crate::idle_gpus::simulation::Simulation;
-use crate::scenario::{Fleet, gpu};
+use crate::idle_gpus::training::shared_gpu;
+use crate::scenario::Fleet;
 
 pub(super) const AGENTS: [&str; 3] = ["gpu0", "gpu1", "gpu2"];
 /// Steps between two checkpoints.
@@ -97,7 +98,7 @@ impl Lab {
     }
 
     pub(super) fn join(&mut self, agent: &str) {
-        self.fleet().join_with(agent, gpu(24.0), &[]);
+        self.fleet().join_with(agent, shared_gpu(24.0, agent), &[]);
     }
 
     pub(super) fn fleet(&mut self) -> &mut Fleet {
@@ -209,7 +210,7 @@ impl Lab {
         command.followed_by(exclusion)
     }
 
-    /// Returns the jobs on GPUs, without the workers of a generation.
+    /// Returns the jobs on GPUs, without workers.
     pub(super) fn placed(&self) -> Vec<JobId> {
         let placed = self.state().agents().flat_map(|agent| self.state().jobs_on(&agent.name));
         placed.filter(|job| !self.is_worker(job)).map(|job| job.id).collect()

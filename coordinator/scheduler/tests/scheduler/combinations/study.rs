@@ -23,6 +23,8 @@ pub(super) struct Study {
     pub(super) size: usize,
     pub(super) tests_all: bool,
     pub(super) generates: bool,
+    /// Whether its trainings take workers.
+    pub(super) uses_idle_gpus: bool,
     /// Whether each value of its grid has a base of its own, as in a sweep over models.
     pub(super) has_own_bases: bool,
     /// Name of the file with the training rows, whose content never changes.
@@ -41,7 +43,15 @@ fn input(role: InputRole, name: &str, content: &str) -> Input {
 impl Study {
     pub(super) fn new(strategy: &'static str, size: usize) -> Self {
         let rows = "train.jsonl".into();
-        Self { strategy, size, tests_all: true, generates: false, has_own_bases: false, rows }
+        Self {
+            strategy,
+            size,
+            tests_all: true,
+            generates: false,
+            uses_idle_gpus: false,
+            has_own_bases: false,
+            rows,
+        }
     }
 
     pub(super) fn drawn(seed: u64) -> Self {
@@ -51,6 +61,7 @@ impl Study {
         Self {
             tests_all: !seed.is_multiple_of(3),
             generates: seed % 5 == 2,
+            uses_idle_gpus: seed % 4 < 2,
             ..Self::new(strategy, size)
         }
     }
@@ -68,7 +79,7 @@ impl Study {
 
     /// Returns its sweep, whose recipe calls the first stage `adapter`.
     pub(super) fn sweep(&self, adapter: &str) -> SweepSpec {
-        let Self { strategy, size, rows, .. } = self;
+        let Self { strategy, size, rows, uses_idle_gpus, .. } = self;
         let search = match *strategy {
             "grid" => format!("parameters: {{learning_rate: {:?}}}", self.rates()),
             _ => format!(
@@ -78,7 +89,7 @@ impl Study {
         };
         let text = format!(
             "model_name_or_path: m\ninit_adapter: '{adapter}'\ndataset_name: {rows}\nmax_steps: {STEPS}\n\
-             max_length: 64\ntest_split_size: 0.1\nsweep: {{strategy: {strategy}, {search}}}"
+             max_length: 64\ntest_split_size: 0.1\nuse_idle_gpus: {uses_idle_gpus}\nsweep: {{strategy: {strategy}, {search}}}"
         );
         let common =
             SweepInputs { values: Default::default(), files: self.inputs(), model: model() };
@@ -103,7 +114,8 @@ impl Study {
             let needs = after.map(|stage| StageNeed { stage, role: Some(InputRole::Adapter) });
             StageSpec { name: name.into(), needs: needs.into_iter().collect(), work }
         };
-        let sft = JobSpec { inputs: self.inputs(), ..asks(1.0, "max_length: 64") };
+        let keys = format!("max_length: 64\nuse_idle_gpus: {}", self.uses_idle_gpus);
+        let sft = JobSpec { inputs: self.inputs(), ..asks(1.0, &keys) };
         let files = vec![self.inputs().remove(0), input(InputRole::Data, "test.jsonl", "test")];
         let eval = EvalSpec {
             max_new_tokens: 8,

@@ -2,6 +2,7 @@
 
 mod other_work;
 pub(crate) mod simulation;
+pub(crate) mod training;
 
 use fleetune_scheduler::placement::bookings::plan_bookings;
 use fleetune_scheduler::state::bookings::booking::BookingChange;

@@ -117,7 +117,7 @@ impl Simulation {
             report(Report::Started { steps_total: self.prompts });
             return;
         }
-        let recipe = spec.recipe().unwrap();
+        let Some(recipe) = spec.recipe().filter(|it| it.generates_in_parts()) else { return };
         let (size, first) =
             (PartSize::on_idle_gpus(self.prompts, recipe), recipe.keys().first_part.unwrap());
         let worked = (ms as f64 / 1e3 * self.speeds[lease.agent.as_str()]) as u64;

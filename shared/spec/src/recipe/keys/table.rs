@@ -366,14 +366,16 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         missing_eos_penalty: Training Generation Unchecked RewardSum
             => it.online()?.missing_eos_penalty;
     }
+    [Sft Dpo Kto Orpo Cpo Simpo Reward Generate] {
+        // The checkpoints of a generation have another form with it, so a resumed job keeps it.
+        use_idle_gpus: Training Unchecked => it.keys().use_idle_gpus.filter(|is_set| *is_set);
+    }
     [Generate] {
         keep: Training => it.keys().keep.unwrap_or_default();
         min_reward: Training Unchecked;
         include_expected: Training => it.keys().include_expected.filter(|is_set| *is_set);
         prefix_tokens: Training Rows;
         with_probability: Training => it.keys().with_probability.filter(|is_set| *is_set);
-        // Its checkpoints have another form, so a resumed job keeps it.
-        use_idle_gpus: Training Unchecked => it.keys().use_idle_gpus.filter(|is_set| *is_set);
         // It differs between attempts, so neither a checkpoint nor a comparison of recipes may have it.
         first_part: Placement Secret;
         response_format: Training Text;

@@ -6,6 +6,7 @@ use super::super::{
 };
 use super::range::{Rules, SMALLEST, refuse};
 use crate::expression::Expression;
+use crate::recipe::FinetuningTask;
 
 pub(super) fn method(rules: Rules, file: &RecipeKeys) -> Result<Method, RecipeError> {
     let ia3 = file.peft_type == Some(PeftType::Ia3);
@@ -31,6 +32,10 @@ pub(super) fn method(rules: Rules, file: &RecipeKeys) -> Result<Method, RecipeEr
         ("target_modules", file.target_modules.is_some()),
         ("modules_to_save", file.modules_to_save.is_some()),
         ("init_adapter", file.init_adapter.is_some()),
+        (
+            "use_idle_gpus",
+            file.use_idle_gpus == Some(true) && file.task != Some(FinetuningTask::Generate),
+        ),
     ];
     let only_full = [
         ("freeze_trainable_layers", file.freeze_trainable_layers.is_some()),

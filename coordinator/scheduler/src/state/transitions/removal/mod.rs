@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::{AgentName, BlobHash, ByteSize, JobId, JobSelection, Removal};
 
 use crate::state::effect::{Outcome, done};
+use crate::state::workers::is_worker_id;
 use crate::state::{Effect, Job, Phase, Refusal, State};
 
 fn matches(job: &Job, selection: &JobSelection) -> bool {
@@ -63,10 +64,11 @@ impl State {
         ByteSize(blobs.values().sum())
     }
 
-    /// Returns whether the job existed and was removed. Its ID is never reused.
+    /// Returns whether the job or worker existed and was removed. Its ID is never reused.
     #[must_use]
     pub fn was_removed(&self, id: JobId) -> bool {
-        self.was_issued(id) && !self.jobs.contains_key(&id)
+        let was_worker = is_worker_id(id) && id.0 <= self.last_worker;
+        (was_worker || self.was_issued(id)) && !self.jobs.contains_key(&id)
     }
 
     fn was_issued(&self, id: JobId) -> bool {

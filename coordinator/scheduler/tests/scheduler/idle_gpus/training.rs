@@ -1,0 +1,199 @@
+//! Training with `use_idle_gpus`.
+
+use fleetune_scheduler::state::workers::agents_of_workers;
+use fleetune_scheduler::state::{Command, Report};
+use fleetune_scheduler::view;
+use fleetune_shared::{FailureKind, JobId, JobSpec, Limits, LinkServer, Offer, Work, WorkerLinks};
+
+use super::simulation::{Simulation, generation};
+use crate::scenario::{Fleet, gpu, name, needs, of, recipe};
+
+/// Returns a GPU whose agent has a process of its own and `--share`.
+pub(crate) fn shared_gpu(gib: f64, agent: &str) -> Offer {
+    let process = agent.bytes().map(u64::from).sum();
+    let worker_links = Some(WorkerLinks {
+        process,
+        server: Some(LinkServer { address: format!("{agent}:7071"), agent: name(agent) }),
+    });
+    Offer { worker_links, ..gpu(gib) }
+}
+
+fn training(keys: &str) -> JobSpec {
+    let recipe = Box::new(recipe(&format!("use_idle_gpus: true\n{keys}")));
+    JobSpec { work: Work::Train { recipe }, user: "ann".into(), ..needs(6.0) }
+}
+
+fn pool(offers: impl IntoIterator<Item = Offer>) -> Simulation {
+    let mut fleet = Fleet::new();
+    (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
+    let count = offers
+        .into_iter()
+        .zip(0..)
+        .map(|(it, at)| fleet.join_with(&format!("gpu{at}"), it, &[]))
+        .count();
+    Simulation::on(fleet, 12_800, &vec![10.0; count])
+}
+
+fn equal_gpus(count: usize) -> Simulation {
+    pool((0..count).map(|at| shared_gpu(10.0, &format!("gpu{at}"))))
+}
+
+fn start(it: &mut Simulation, spec: JobSpec) -> JobId {
+    let id = it.fleet.submit(spec);
+    it.lead();
+    it.fleet.start(id);
+    it.run(20);
+    id
+}
+
+/// Returns a training that runs on `count` equal GPUs.
+fn begun(count: usize) -> (Simulation, JobId) {
+    let mut it = equal_gpus(count);
+    let id = start(&mut it, training(""));
+    assert_eq!(it.workers(id).len(), count - 1);
+    (it, id)
+}
+
+fn end_worker(it: &mut Simulation, id: JobId, kind: FailureKind) -> String {
+    let worker = it.workers(id)[0];
+    let agent = it.fleet.place(worker).unwrap().to_owned();
+    let report = Report::Failed { kind, message: "it saves no time".into(), vram_bytes_peak: None };
+    it.fleet.report(worker, it.fleet.job(id).attempt.0, &agent, report).reply.unwrap();
+    agent
+}
+
+#[test]
+fn users_see_one_job_whose_workers_take_no_job_number() {
+    let (mut it, id) = begun(3);
+    it.elect();
+    let (state, liveness) = (&it.fleet.state, &it.fleet.liveness);
+    assert!(view::agents(state, liveness).iter().all(|agent| agent.jobs == [id]));
+    let shown = view::job(state, liveness, it.fleet.job(id));
+    assert_eq!(
+        (shown.agent.unwrap().as_str(), shown.gpu_ms),
+        (it.fleet.place(id).unwrap(), 60_000)
+    );
+    assert_eq!(agents_of_workers(state, id).unwrap().len(), 3);
+    assert!(it.fleet.explain(id).summary.contains(", and also on `gpu"));
+    for agent in state.agents() {
+        let lists = Vec::from_iter(state.peers_on(&agent.name).map(|(_, peers)| peers.len()));
+        assert_eq!(lists, [2]);
+    }
+    let workers = it.workers(id);
+    it.fleet.finish(id);
+    // The coordinator then deletes their logs.
+    assert!(workers.iter().all(|worker| it.fleet.state.was_removed(*worker)));
+    assert!(it.fleet.state.agents().all(|agent| it.fleet.state.jobs_on(&agent.name).count() == 0));
+    let job = it.fleet.job(id);
+    assert_eq!((job.attempts.len(), job.gpu_ms(it.fleet.now_ms)), (1, 60_000));
+    let generating = it.fleet.submit(generation());
+    it.run(60);
+    assert_eq!((it.workers(generating).len(), it.fleet.submit(needs(1.0))), (3, JobId(id.0 + 2)));
+}
+
+#[test]
+fn a_waiting_job_gets_the_gpu_of_a_worker_at_once() {
+    let (mut it, id) = begun(3);
+    let [first, second, third] = [(); 3].map(|()| it.fleet.submit(of("bob", needs(6.0))));
+    it.lead();
+    assert!(it.workers(id).is_empty() && it.fleet.job(id).is_running());
+    assert_eq!(
+        [first, second, third].map(|job| it.fleet.place(job).is_some()),
+        [true, true, false]
+    );
+    it.fleet.apply(Command::Cancel { job: third, now_ms: it.fleet.now_ms });
+    it.fleet.apply(Command::Cancel { job: first, now_ms: it.fleet.now_ms });
+    it.lead();
+    assert_eq!(it.workers(id).len(), 1);
+}
+
+#[test]
+fn two_trainings_divide_the_idle_gpus() {
+    let (mut it, first) = begun(6);
+    let second = start(&mut it, training(""));
+    assert_eq!([first, second].map(|id| it.workers(id).len()), [2, 2]);
+}
+
+#[test]
+fn workers_count_towards_the_limits_of_gpus_and_of_time() {
+    let (mut it, id) = begun(4);
+    it.fleet.limit(Some("ann"), Limits { gpus_max: Some(2), ..Limits::default() });
+    it.lead();
+    assert_eq!(it.workers(id).len(), 1);
+    assert!(it.fleet.explain(id).summary.contains("is idle, but its user is at the limit of GPUs"));
+    it.fleet.limit(
+        Some("ann"),
+        Limits { gpus_max: Some(2), job_ms_max: Some(100_000), ..Limits::default() },
+    );
+    it.run(9);
+    assert!(it.fleet.job(id).stop.is_none());
+    it.run(3);
+    assert!(it.fleet.job(id).stop.is_some());
+}
+
+#[test]
+fn the_end_of_a_worker_leaves_its_job_alone_and_its_gpu_rests() {
+    for kind in [FailureKind::Input, FailureKind::Machine] {
+        let (mut it, id) = begun(2);
+        for rest_seconds in [60, 240] {
+            let agent = end_worker(&mut it, id, kind);
+            let job = it.fleet.job(id);
+            assert!(job.is_running() && job.failure.is_none() && job.avoids.is_empty());
+            let summary = it.fleet.explain(id).summary;
+            assert!(
+                summary
+                    .contains(&format!("`{agent}` is idle, but it saves no time; the job tries")),
+                "{summary}"
+            );
+            it.run(rest_seconds - 1);
+            it.elect();
+            assert!(it.workers(id).is_empty());
+            it.run(3);
+            assert_eq!(it.workers(id).len(), 1);
+        }
+    }
+}
+
+#[test]
+fn workers_end_with_the_attempt_of_their_lead() {
+    let (mut it, id) = begun(3);
+    let (before, agent) = (it.workers(id), it.fleet.place(id).unwrap().to_owned());
+    it.lose(&agent);
+    assert!(it.workers(id).is_empty());
+    it.lead();
+    let [worker] = it.workers(id)[..] else { panic!("{:?}", it.workers(id)) };
+    assert!(!before.contains(&worker));
+    assert_eq!([id, worker].map(|job| it.fleet.job(job).attempt.0), [2, 2]);
+    let agent = it.fleet.place(worker).unwrap().to_owned();
+    it.lose(&agent);
+    assert!(it.workers(id).is_empty() && it.fleet.place(id).is_some());
+    assert_eq!(it.fleet.state.peers_on(&name(&agent)).count(), 0);
+}
+
+#[test]
+fn an_idle_gpu_that_is_not_used_has_a_reason() {
+    let of_process =
+        |process| Offer { worker_links: Some(WorkerLinks { process, server: None }), ..gpu(10.0) };
+    let shared = |gib| shared_gpu(gib, "any");
+    for (offers, keys, why) in [
+        ([of_process(1), of_process(1)], "", ", and also on `gpu"),
+        ([of_process(1), of_process(2)], "", "is idle, but its agent needs --share"),
+        (
+            [shared(10.0), shared(10.0)],
+            "lora_dropout: 0.1\ngradient_accumulation_steps: 1",
+            "a step cannot be divided",
+        ),
+        ([shared(10.0), shared(2.0)], "", "is idle, but the job does not fit it"),
+        (
+            [shared(10.0), shared(10.0)],
+            "task: kto\ngradient_accumulation_steps: 1",
+            "a step cannot be divided",
+        ),
+    ] {
+        let mut it = pool(offers);
+        let id = start(&mut it, training(keys));
+        let summary = it.fleet.explain(id).summary;
+        assert!(summary.contains(why), "{summary}");
+        assert_eq!(it.workers(id).len(), usize::from(why.contains("also")));
+    }
+}
