@@ -230,10 +230,14 @@ pub fn depends_on_passes(model: &ModelSpec, recipe: &Recipe) -> bool {
 /// Returns the most GPUs among which a step can be divided: its rows, or its passes if those stay whole.
 #[must_use]
 pub fn step_gpus_max(model: &ModelSpec, recipe: &Recipe, device: Device) -> usize {
-    let splits_passes = sub_batch_tokens(recipe, device).is_some();
-    let stay_whole =
-        recipe.objective.couples_rows() || depends_on_passes(model, recipe) && !splits_passes;
-    recipe.batching.accumulation * if stay_whole { 1 } else { recipe.batching.micro_batch }
+    // If a continued adapter brings dropout, the run gives back the GPUs that it cannot use.
+    let drops = matches!(&recipe.method, Method::Lora(lora) if lora.dropout > 0.0);
+    let (rows, micro_batches) = (recipe.batching.micro_batch, recipe.batching.accumulation);
+    if !recipe.objective.couples_rows() && !has_terms_per_pass(model, recipe, drops) {
+        return rows * micro_batches;
+    }
+    let rows_of_pass = |tokens: usize| (tokens / row_tokens(recipe)).max(1);
+    sub_batch_tokens(recipe, device).map_or(1, |it| rows.div_ceil(rows_of_pass(it))) * micro_batches
 }
 
 /// Returns the same as [`depends_on_passes`] once it is known whether the adapter `drops` inputs.

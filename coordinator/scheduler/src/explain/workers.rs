@@ -1,7 +1,11 @@
 //! Explanations of workers: for their job, and for a job that waits for the GPU of one.
 
+use std::collections::BTreeMap;
+
+use fleetune_shared::AgentName;
+
 use super::ExplainContext;
-use crate::placement::idle_gpus::lead::{fits, obstacle};
+use crate::placement::idle_gpus::lead::{fits, may_grow, obstacle};
 use crate::placement::open_agents;
 use crate::placement::outlook::Outlook;
 use crate::state::Job;
@@ -39,12 +43,13 @@ impl ExplainContext<'_> {
     /// for each idle one that it does not use.
     pub(super) fn other_gpus(&self, job: &Job) -> String {
         let (state, now_ms) = (self.state, self.now_ms());
-        if !job.is_lead() {
+        if !job.is_lead() || !may_grow(job) {
             return String::new();
         }
         let workers = self.agents_of_workers(job);
         let mut text =
             if workers.is_empty() { workers } else { format!(", and also on {workers}") };
+        let mut idle: BTreeMap<String, Vec<&AgentName>> = BTreeMap::new();
         for agent in
             open_agents(state, self.liveness, now_ms).filter(|it| it.allocations.jobs() == 0)
         {
@@ -56,7 +61,13 @@ impl ExplainContext<'_> {
                 }
                 None => "it is about to join, or other work gets it".into(),
             };
-            text += &format!("; `{}` is idle, but {why}", agent.name);
+            idle.entry(why).or_default().push(&agent.name);
+        }
+        for (why, agents) in idle {
+            text += &format!("; `{}` is idle, but {why}", agents[0]);
+            if let more @ 1.. = agents.len() - 1 {
+                text += &format!(" (the same holds for {more} more)");
+            }
         }
         text
     }

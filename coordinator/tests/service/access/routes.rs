@@ -266,6 +266,8 @@ fn declared() -> BTreeSet<String> {
             _ => {}
         }
     }
+    // Only agents serve it.
+    routes.remove("Workers/Link");
     routes.extend(RULES.iter().map(|(method, _)| (*method).to_owned()));
     // A path is the first argument of `route`, or the first field in the list of pages.
     let page = files("src/web") + &files("src/serving") + &files("src/hub_api");

@@ -98,6 +98,10 @@ impl Workers {
         if !is_divided {
             self.baseline.count_alone(per_token());
         }
+        if !is_divided && !ready.is_empty() {
+            // No round would correct a time that one slow moment has made too long.
+            (self.returning, self.adding) = Default::default();
+        }
         let (speedup, gains) =
             if is_divided { self.baseline.count_divided(per_token()) } else { (1.0, false) };
         // A round that does not count has been held against one worker already.
@@ -280,10 +284,6 @@ impl Workers {
 
     /// Notes which of the `ready` workers have made a step faster, and dismisses one that saves no time.
     fn count_step(&mut self, ready: &[JobId], helpers: &[JobId], observer: &mut dyn Observer) {
-        if helpers.is_empty() && !ready.is_empty() {
-            // No round would correct a time that one slow moment has made too long.
-            (self.returning, self.adding) = Default::default();
-        }
         for id in ready {
             if self.members.get_mut(id).is_some_and(|it| it.count_step(helpers.contains(id))) {
                 self.dismiss(*id, "saves no time", observer);

@@ -84,7 +84,7 @@ pub(crate) fn fits(state: &State, lead: &Job, agent: &Agent, now_ms: u64) -> boo
 }
 
 /// Returns whether a training may get further workers: it is not about to leave its own GPU.
-pub(super) fn may_grow(lead: &Job) -> bool {
+pub(crate) fn may_grow(lead: &Job) -> bool {
     lead.stop.is_none() && lead.lease().is_some_and(|it| it.preempted_by.is_none())
 }
 

@@ -9,7 +9,7 @@ const REST_MS: u64 = 60_000;
 /// The ended workers of a training on one agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedWorker {
-    /// Those that have failed or were given back. The others have left for other work or with their lead.
+    /// Those that have failed or were given back lately. The others have left for other work or with their lead.
     pub failures: u32,
     /// End of the last of those.
     pub failed_ms: u64,

@@ -6,6 +6,10 @@ use crate::state::jobs::ended_worker::EndedWorker;
 use crate::state::log::record::Measured;
 use crate::state::{Effect, Job, Phase, State, StopReason};
 
+/// Time after which a worker has been of use, so that earlier failures on its agent no longer count. One that
+/// its lead never reaches ends sooner.
+const USEFUL_MS_MIN: u64 = 30 * 60_000;
+
 impl State {
     /// Gives a worker the priority of its `lead`. Removes it if either has left its GPU.
     pub(super) fn follow_lead(&mut self, id: JobId, lead: JobId) -> Vec<Effect> {
@@ -41,7 +45,8 @@ impl State {
             let Some(agent) = worker.agent() else { return };
             let ended = job.ended_workers.entry(agent.clone()).or_default();
             if let Some(why) = failure {
-                *ended = EndedWorker { failures: ended.failures + 1, failed_ms: now_ms, why };
+                let earlier = if gpu_ms < USEFUL_MS_MIN { ended.failures } else { 0 };
+                *ended = EndedWorker { failures: earlier + 1, failed_ms: now_ms, why };
             }
         });
         effects.extend([Effect::JobChanged(id), Effect::JobChanged(lead), Effect::Replan]);

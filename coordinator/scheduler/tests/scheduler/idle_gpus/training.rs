@@ -120,7 +120,9 @@ fn workers_count_towards_the_limits_of_gpus_and_of_time() {
     it.fleet.limit(Some("ann"), Limits { gpus_max: Some(2), ..Limits::default() });
     it.lead();
     assert_eq!(it.workers(id).len(), 1);
-    assert!(it.fleet.explain(id).summary.contains("is idle, but its user is at the limit of GPUs"));
+    assert!(
+        it.fleet.explain(id).summary.contains("at the limit of GPUs (the same holds for 1 more)")
+    );
     it.fleet.limit(
         Some("ann"),
         Limits { gpus_max: Some(2), job_ms_max: Some(100_000), ..Limits::default() },
@@ -135,7 +137,8 @@ fn workers_count_towards_the_limits_of_gpus_and_of_time() {
 fn the_end_of_a_worker_leaves_its_job_alone_and_its_gpu_rests() {
     for kind in [FailureKind::Input, FailureKind::Machine] {
         let (mut it, id) = begun(2);
-        for rest_seconds in [60, 240] {
+        for (ran_seconds, rest_seconds) in [(0, 60), (0, 240), (1_800, 60)] {
+            it.fleet.wait(1_000 * ran_seconds);
             let agent = end_worker(&mut it, id, kind);
             let job = it.fleet.job(id);
             assert!(job.is_running() && job.failure.is_none() && job.avoids.is_empty());
