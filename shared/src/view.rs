@@ -19,6 +19,7 @@ use crate::host_link::HostLink;
 pub use crate::job_phase::JobPhase;
 use crate::main_score::MainScore;
 use crate::provenance::ProvenanceFilter;
+use crate::recipe::known_metrics::GPU_SPEEDUP;
 use crate::result_check::ResultCheck;
 use crate::result_filter::{ResultFilter, ResultKind};
 use crate::{
@@ -311,6 +312,9 @@ pub struct JobSummary {
     pub rewards: Option<RewardProgress>,
     /// Throughput of the last completed step, or of the whole run after the job has succeeded.
     pub tokens_per_second: Option<f64>,
+    /// [The gain from other GPUs](metrics.md#several-gpus) in the last step, until the job has a result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_speedup: Option<f64>,
     /// Total number of steps; `null` until the trainer has reported it.
     pub steps_total: Option<u64>,
     /// Step of the last checkpoint.
@@ -439,6 +443,7 @@ impl JobSummary {
             eval_loss_best: None,
             rewards: None,
             tokens_per_second: None,
+            gpu_speedup: None,
             steps_total: None,
             checkpoint_step: None,
             failure: None,
@@ -477,6 +482,8 @@ impl JobSummary {
         self.steps = Some(latest.step);
         self.loss = self.trained(latest.loss);
         self.tokens_per_second = Some(latest.tokens_per_second);
+        let has_result = self.phase == JobPhase::Succeeded;
+        self.gpu_speedup = latest.extra.get(GPU_SPEEDUP).copied().filter(|_| !has_result);
     }
 
     /// Sets the metrics of a finished run.
@@ -536,6 +543,7 @@ impl From<&JobView> for JobSummary {
             eval_loss_best: None,
             rewards: job.rewards,
             tokens_per_second: None,
+            gpu_speedup: None,
             steps_total: job.steps_total,
             checkpoint_step: job.checkpoint_step,
             failure: job.failure.clone(),

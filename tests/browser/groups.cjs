@@ -1,4 +1,4 @@
-// Tests the groups in the list of jobs, the readers of a job, and the GPUs of a generation.
+// Tests the groups in the list of jobs, the readers of a job, and the GPUs of jobs with `use_idle_gpus`.
 const fs = require("node:fs");
 const path = require("node:path");
 const { userOf } = require("./fleet.cjs");
@@ -80,6 +80,11 @@ async function testGeneration(tools) {
   await visit("/jobs", `[data-id="${id}"]`);
   const row = await text(`[data-id="${id}"]`);
   check("the list keeps its GPUs after its end", row.includes("cancelled") && row.includes("attic, bench"), row);
+
+  const training = fleetune(["submit", recipe("steps-on-idle-gpus", { use_idle_gpus: true, max_steps: 2 })]).id;
+  fleetune(["job", "wait", String(training)]);
+  await visit(`/jobs/${training}`, "#figures");
+  await shows("#gpus dd", /last step 1\.0 times as fast as on one/);
 }
 
 module.exports = { testGeneration, testList, testReaders };

@@ -1,5 +1,6 @@
 //! Jobs that run on several GPUs at a time.
 
+use fleetune_shared::recipe::known_metrics::{GPU_SPEEDUP, GPUS};
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Recipe, StepMetrics};
 
@@ -25,8 +26,7 @@ pub(crate) struct GpuUse {
 impl GpuUse {
     /// Returns `None` for a job without `use_idle_gpus`.
     pub(crate) fn of(steps: &[StepMetrics]) -> Option<Self> {
-        let of_step =
-            |it: &StepMetrics| Some((*it.extra.get("gpus")?, *it.extra.get("gpu_speedup")?));
+        let of_step = |it: &StepMetrics| Some((*it.extra.get(GPUS)?, *it.extra.get(GPU_SPEEDUP)?));
         let steps = Vec::from_iter(steps.iter().filter_map(of_step));
         let latest = steps.last()?.0;
         // On one GPU all steps take about the same time, so the mean is the harmonic one.

@@ -46,6 +46,7 @@ pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
         steps_total: _,
         checkpoint_step: _,
         tokens_per_second: _,
+        gpu_speedup: _,
         stopped: _,
         gpu_ms: _,
         device: _,

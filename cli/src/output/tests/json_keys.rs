@@ -78,6 +78,7 @@ fn jobs() {
     let mut lines = views::summaries();
     lines[0].end_reason = Some("idle".into());
     lines[0].script_failed = true;
+    lines[0].gpu_speedup = Some(1.8);
     lines[0].status.stopping = true;
     lines[0].max_new_tokens = Some(64);
     lines[0].unused_max_new_tokens = Some(64);

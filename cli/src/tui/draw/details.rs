@@ -166,7 +166,8 @@ fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
     };
     let speed = job
         .tokens_per_second
-        .map_or_else(String::new, |speed| format!("{} tok/s", thousands(speed as u64)));
+        .map_or_else(String::new, |speed| format!("{} tok/s", thousands(speed as u64)))
+        + &job.gpu_speedup.map_or_else(String::new, |gain| format!(", {gain:.1}× one GPU"));
     if let Some(rewards) = job.rewards {
         let text = number("reward", Some(rewards.reward))
             + &number("validation", rewards.eval_reward)

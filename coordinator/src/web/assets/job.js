@@ -11,6 +11,12 @@ const hasRewards = () => trains() && Boolean(data.job.rewards ?? JSON.parse(data
 const lastPoint = (name) => curves[name]?.at(-1) ?? [];
 const lastStep = () => lastPoint("tokens_per_second")[0];
 
+function gpusNote(hasEnded) {
+  if (generates()) return hasEnded ? "have answered its prompts" : "answer its prompts now";
+  const [, gain] = lastPoint("gpu_speedup");
+  return gain === undefined ? "no step yet" : `last step ${number(gain, 1)} times as fast as on one`;
+}
+
 // A job with a result shows the value of its kept weights, and any other job its last value.
 function heldOutFigure(name, last, best) {
   const { scores } = data, value = scores ? scores.metrics[`eval_${name}`] ?? null : last;
@@ -61,7 +67,7 @@ function figures() {
   const peak = job.summary?.memory_bytes_peak;
   return html`${scoreFigures()}${toolFigure()}
     ${job.phase === "running" ? !kindOf(job).serves && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
-    ${job.agents?.length > 0 && html`<div id="gpus"><dt>GPUs</dt><dd>${job.agents.length}<small>${ENDED.includes(job.phase) ? "have answered its prompts" : "answer its prompts now"}</small></dd></div>`}
+    ${job.agents?.length > 0 && html`<div id="gpus"><dt>GPUs</dt><dd>${job.agents.length}<small>${gpusNote(ENDED.includes(job.phase))}</small></dd></div>`}
     ${generates() && job.summary && html`<div><dt>Rows written</dt><dd>${number(job.summary.rows)}</dd></div>`}
     ${step !== undefined && kindOf(job).step && html`<div><dt>${kindOf(job).step}</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
     ${curves.loss && trains() && !hasRewards() && html`<div><dt>Training loss</dt><dd>${loss(lastPoint("loss")[1])}<small>at step ${number(lastPoint("loss")[0])}</small></dd></div>`}

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use fleetune_data::batch::TokenBatch;
 use fleetune_model::Model;
+use fleetune_shared::recipe::known_metrics::{GPU_SPEEDUP, GPUS};
 use fleetune_shared::{BlobHash, JobId, TrainerEvent};
 
 use super::dealing::{Average, Baseline, Deal, Speed, deal};
@@ -36,7 +37,7 @@ pub(crate) struct Gain {
 impl Gain {
     /// Returns the metrics of a step, by their names.
     pub(crate) fn metrics(self) -> [(String, f64); 2] {
-        [("gpus".into(), self.gpus as f64), ("gpu_speedup".into(), self.speedup)]
+        [(GPUS.into(), self.gpus as f64), (GPU_SPEEDUP.into(), self.speedup)]
     }
 }
 

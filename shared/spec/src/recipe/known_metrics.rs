@@ -5,6 +5,11 @@
 
 use crate::recipe::SweepGoal;
 
+/// Name of the number of GPUs whose rows a step has counted.
+pub const GPUS: &str = "gpus";
+/// Name of the gain from those GPUs.
+pub const GPU_SPEEDUP: &str = "gpu_speedup";
+
 /// Metrics with a common subject.
 #[derive(Debug)]
 pub struct MetricGroup {
@@ -110,8 +115,8 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         title: "Several GPUs",
         scope: "A job reports these if it [trains on idle GPUs](job-rules.md#training-on-several-gpus).",
         metrics: &[
-            neutral(&["gpus"], "GPUs whose rows the step has counted."),
-            neutral(&["gpu_speedup"], "Time that the job's own GPU needs for as many tokens in steps that it computes alone, divided by the time of this step. Both leave out the optimizer."),
+            neutral(&[GPUS], "GPUs whose rows the step has counted."),
+            neutral(&[GPU_SPEEDUP], "Time that the job's own GPU needs for as many tokens in steps that it computes alone, divided by the time of this step. Both leave out the optimizer."),
         ],
     },
     MetricGroup {

@@ -63,6 +63,7 @@ fn a_training_on_several_agents_has_the_losses_of_one() {
     // A busy machine may make the job give a worker back, so each fault meets one that has just joined.
     start_agent(&mut sandbox, AGENTS[1]);
     step_with(&sandbox, job, 2.0);
+    assert!(sandbox.json(&["job", "list"]).unwrap()[0]["gpu_speedup"].is_number());
     signal_trainer(&sandbox, AGENTS[1], Signal::SIGSTOP);
     step_with(&sandbox, job, 1.0);
     step_with(&sandbox, job, 1.0);
