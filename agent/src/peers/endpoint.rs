@@ -139,7 +139,10 @@ impl Endpoint {
         let reader = tokio::spawn(async move {
             let read = async {
                 let mut incoming = connecting.await?;
-                while let Some(Packet { data, .. }) = incoming.try_next().await? {
+                // The causes that a failed connection suggests, such as a wrong address, do not apply now.
+                let broken =
+                    |status: Status| Status::new(status.code(), "the connection has ended");
+                while let Some(Packet { data, .. }) = incoming.try_next().await.map_err(broken)? {
                     let permit = to_trainer.reserve(data.len()).await;
                     let packet = Packet { from: peer, data, ..Packet::default() };
                     to_trainer.send(ToTrainer { message: Some(Message::Packet(packet)) }, permit);
