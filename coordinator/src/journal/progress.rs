@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use fleetune_shared::ending::StopCause;
+use fleetune_shared::recipe::known_metrics::GPU_SPEEDUP;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, ResultScores, StepMetrics};
 
@@ -14,7 +15,7 @@ use super::{Evaluations, Journal};
 /// Values of a journal that a list shows. They are small enough to be kept for every ended job.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
-    /// Latest step, without its extra metrics.
+    /// Latest step. Of its extra metrics it has only the gain from other GPUs.
     latest: Option<StepMetrics>,
     evaluations: Evaluations,
     /// Metrics of the last step with an evaluation.
@@ -27,7 +28,10 @@ pub(super) struct Progress {
 
 impl Progress {
     fn of_training(log_file: &mut JobLogFile) -> Self {
-        let latest = log_file.latest().map(|it| StepMetrics { extra: BTreeMap::new(), ..*it });
+        let latest = log_file.latest().map(|it| {
+            let gain = it.extra.get(GPU_SPEEDUP).map(|gain| (GPU_SPEEDUP.to_owned(), *gain));
+            StepMetrics { extra: gain.into_iter().collect(), ..*it }
+        });
         let evaluated = log_file.last_evaluation().map(|step| step.extra).unwrap_or_default();
         Self { latest, evaluated, evaluations: log_file.evaluations(), ..Self::default() }
     }
