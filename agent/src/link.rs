@@ -82,9 +82,11 @@ pub(crate) async fn maintain(
             LinkEvent::Ended(departure)
         } else if !welcomed && is_final(&status) {
             LinkEvent::Refused(status.message().to_owned())
-        } else if welcomed && !is_answer(&status) {
-            // The reasons of `describe` are those of a wrong address.
-            LinkEvent::Lost("the coordinator has ended, or the network failed".into())
+        } else if welcomed {
+            LinkEvent::Lost(describe_end(
+                &status,
+                "the coordinator has ended, or the network failed",
+            ))
         } else {
             LinkEvent::Lost(describe(&status))
         };
@@ -165,7 +167,7 @@ async fn answered<T>(
     timeout(REPLY_TIMEOUT, answer).await.map_err(late)?
 }
 
-/// Returns whether the status comes from the coordinator and not from the transport.
+/// Returns whether the status comes from the other side and not from the transport.
 fn is_answer(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
@@ -177,6 +179,12 @@ pub(crate) fn describe(status: &Status) -> String {
         return format!("{why}; its owner admits this agent with `fleetune token create --agent`");
     }
     why
+}
+
+/// Returns why a stream that has worked has ended, or `broken` if its transport has failed. The reasons that
+/// [`describe`] gives then are those of a wrong address.
+pub(crate) fn describe_end(status: &Status, broken: &str) -> String {
+    if is_answer(status) { describe(status) } else { broken.into() }
 }
 
 /// Returns whether a retry is useless, because the coordinator refused the agent.

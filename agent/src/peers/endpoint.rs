@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::attempt::AttemptId;
 use crate::frames::{MESSAGE_BYTES_MAX, Outbox};
-use crate::link::describe;
+use crate::link::{describe, describe_end};
 
 /// One direction of a link.
 pub(crate) type Packets = Pin<Box<dyn Stream<Item = Result<Packet, Status>> + Send>>;
@@ -139,9 +139,9 @@ impl Endpoint {
         let reader = tokio::spawn(async move {
             let read = async {
                 let mut incoming = connecting.await?;
-                // The causes that a failed connection suggests, such as a wrong address, do not apply now.
-                let broken =
-                    |status: Status| Status::new(status.code(), "the connection has ended");
+                let broken = |status: Status| {
+                    Status::new(status.code(), describe_end(&status, "the connection has ended"))
+                };
                 while let Some(Packet { data, .. }) = incoming.try_next().await.map_err(broken)? {
                     let permit = to_trainer.reserve(data.len()).await;
                     let packet = Packet { from: peer, data, ..Packet::default() };
