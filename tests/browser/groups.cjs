@@ -84,7 +84,7 @@ async function testGeneration(tools) {
   const training = fleetune(["submit", recipe("steps-on-idle-gpus", { use_idle_gpus: true, max_steps: 2 })]).id;
   fleetune(["job", "wait", String(training)]);
   await visit(`/jobs/${training}`, "#figures");
-  await shows("#gpus dd", /last step 1\.0 times as fast as on one/);
+  await shows("#gpus dd", /steps were 1\.0 times as fast as on one/);
 }
 
 module.exports = { testGeneration, testList, testReaders };

@@ -10,7 +10,7 @@ pub(super) const SECTIONS: &[&[Section]] = &[
     &[output::EXPLANATION, commands::SUBMITTED, commands::TRAINED],
     &[commands::PLAN, commands::PLANS, commands::TRIALS],
     &[commands::INIT, commands::CLONED, commands::IMPORTED],
-    &[output::ESTIMATES, output::DURATIONS, output::ESTIMATE],
+    &[output::ESTIMATES, output::DURATIONS, output::GAIN, output::ESTIMATE],
     &[output::CORRECTIONS, output::ACCURACY],
     &[commands::DATA, output::IMAGES, commands::REWARD_CHECK],
     &[output::SWEEPS, commands::PIPELINE],

@@ -7,7 +7,7 @@ use fleetune_proto::client::speeds::speeds;
 use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::calibration::{EstimateCalibration, SpeedSummary};
 use fleetune_scheduler::ends::length::EpochRows;
-use fleetune_scheduler::ends::planned::durations;
+use fleetune_scheduler::ends::planned::{durations, gains};
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::sweep::Values;
 use fleetune_scheduler::sweep::trials::with_values;
@@ -17,7 +17,7 @@ use fleetune_shared::{
     AgentName, Device, Requirements, StageNeed, StageSpec, StageWork, Submission,
 };
 
-use crate::output::{Durations, sanitize_line};
+use crate::output::{Durations, Prediction, sanitize_line};
 
 /// Rows for which a duration is given if the recipe counts epochs and its data was not counted.
 const ROWS_ASSUMED: u64 = 1_000;
@@ -63,7 +63,10 @@ impl MeasuredFleet {
     pub(crate) fn idle(&self) -> IdleFleet {
         let fleet = IdleFleet::of_agents(&[&self.agents[..], &self.away].concat());
         let corrections = self.corrections.clone().unwrap_or_default();
-        fleet.with_host_links(&self.host_links).corrected_by(corrections)
+        fleet
+            .with_host_links(&self.host_links)
+            .corrected_by(corrections)
+            .with_speeds(self.speeds.clone().ok())
     }
 
     /// Returns a note if [`Self::idle`] lacks the corrections that placement applies.
@@ -83,33 +86,21 @@ impl MeasuredFleet {
         device
     }
 
-    /// Returns the durations of one training job, a sweep or a pipeline.
-    pub(crate) fn durations(&self, submission: &Submission, rows: &EpochRows) -> Durations {
-        let alone = |work| vec![StageSpec { name: String::new(), needs: Vec::new(), work }];
-        let (stages, is_counted) = match submission {
-            Submission::Jobs(jobs) => {
-                let [job] = jobs.as_slice() else { return Durations::Absent };
-                let Some(recipe) = job.recipe() else { return Durations::Absent };
-                if recipe.kind().is_scripted() {
-                    return Durations::Absent;
-                }
-                (
-                    alone(StageWork::Job { spec: Box::new(job.clone()) }),
-                    rows.steps(recipe).is_some(),
-                )
-            }
-            Submission::Sweep(spec) => {
-                let first = with_values(&spec.recipe, &Values::new());
-                let is_counted = first.is_ok_and(|recipe| rows.steps(&recipe).is_some());
-                (alone(StageWork::Sweep { spec: spec.clone() }), is_counted)
-            }
-            Submission::Pipeline(pipeline) if pipeline.stages.is_empty() => {
-                return Durations::Absent;
-            }
-            // Stages have different data, so one that was not counted is left out.
-            Submission::Pipeline(pipeline) => (pipeline.working_stages().to_vec(), true),
-            Submission::Resume { .. } | Submission::ResumeSaved { .. } => return Durations::Absent,
+    /// Predicts one training job, a sweep or a pipeline.
+    pub(crate) fn prediction(&self, submission: &Submission, rows: &EpochRows) -> Prediction {
+        let Some((stages, is_counted)) = timed_stages(submission, rows) else {
+            return Prediction::default();
         };
+        let idle = self.idle();
+        let mut rows = rows.clone();
+        rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
+        Prediction {
+            durations: self.durations(&idle, &stages, &rows),
+            gains: gains(&idle, &stages, &rows),
+        }
+    }
+
+    fn durations(&self, idle: &IdleFleet, stages: &[StageSpec], rows: &EpochRows) -> Durations {
         if self.agents.is_empty() {
             return Durations::Unknown("the fleet has no GPU".into());
         }
@@ -117,13 +108,34 @@ impl MeasuredFleet {
             Ok(measured) => measured,
             Err(why) => return Durations::Unknown(why.clone()),
         };
-        let mut rows = rows.clone();
-        rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
-        let kinds = durations(&self.idle(), measured, &self.relative_speeds, &stages, &rows);
+        let kinds = durations(idle, measured, &self.relative_speeds, stages, rows);
         if kinds.is_empty() {
             return Durations::Unknown("no connected GPU can run the recipe".into());
         }
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
+    }
+}
+
+/// Returns a submission as stages, and whether the steps of its training are known; `None` if it has no duration.
+fn timed_stages(submission: &Submission, rows: &EpochRows) -> Option<(Vec<StageSpec>, bool)> {
+    let alone = |work| vec![StageSpec { name: String::new(), needs: Vec::new(), work }];
+    match submission {
+        Submission::Jobs(jobs) => {
+            let [job] = jobs.as_slice() else { return None };
+            let recipe = job.recipe().filter(|it| !it.kind().is_scripted())?;
+            let is_counted = rows.steps(recipe).is_some();
+            Some((alone(StageWork::Job { spec: Box::new(job.clone()) }), is_counted))
+        }
+        Submission::Sweep(spec) => {
+            let first = with_values(&spec.recipe, &Values::new());
+            let is_counted = first.is_ok_and(|recipe| rows.steps(&recipe).is_some());
+            Some((alone(StageWork::Sweep { spec: spec.clone() }), is_counted))
+        }
+        // Stages have different data, so one that was not counted is left out.
+        Submission::Pipeline(pipeline) => {
+            (!pipeline.stages.is_empty()).then(|| (pipeline.working_stages().to_vec(), true))
+        }
+        Submission::Resume { .. } | Submission::ResumeSaved { .. } => None,
     }
 }
 

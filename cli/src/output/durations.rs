@@ -27,16 +27,7 @@ pub(crate) enum Durations {
 
 impl Durations {
     /// Returns the paragraph about them, if there is anything to say.
-    pub(crate) fn text(&self) -> Option<String> {
-        self.text_under("duration")
-    }
-
-    /// Returns that paragraph for a sweep, where it follows lines about single trials.
-    pub(crate) fn text_of_sweep(&self) -> Option<String> {
-        self.text_under("duration of the whole sweep")
-    }
-
-    fn text_under(&self, title: &str) -> Option<String> {
+    pub(super) fn text_under(&self, title: &str) -> Option<String> {
         let (kinds, rows_assumed) = match self {
             Self::Absent => return None,
             Self::Unknown(why) => return Some(no_duration(why)),
@@ -53,15 +44,10 @@ impl Durations {
         let mut lines = vec![format!("{title}{rows} on the fleet's GPUs:")];
         lines.extend(kinds.iter().map(line));
         lines.push(
-            "if rows are as long as in similar jobs on these GPUs; without waiting and loading"
+            "if rows are as long as in similar jobs on these GPUs; for one GPU a job, without waiting and loading"
                 .into(),
         );
         Some(lines.join("\n"))
-    }
-
-    /// Returns the paragraph with an empty line after it, or nothing.
-    pub(crate) fn paragraph(&self) -> String {
-        self.text().map_or_else(String::new, |text| text + "\n\n")
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -138,14 +124,13 @@ mod tests {
         let end = ExpectedEnd { at_ms: 600_000, earliest_ms: 420_000, latest_ms: 900_000 };
         let kinds = vec![kind("A", Some(end), None), kind("B", None, Some("not measured"))];
         let durations = Durations::ByGpu { kinds, rows_assumed: None };
-        let text = durations.text().unwrap();
+        let text = durations.text_under("duration").unwrap();
         let expected = ":\n  2 × A: 10 min (7 to 15 min)\n  2 × B: unknown; not measured\n";
         assert!(text.contains(expected), "{text}");
-        assert!(durations.text_of_sweep().unwrap().starts_with("duration of the whole sweep on"));
         assert_eq!(durations.json()[1]["duration_ms"], Value::Null);
 
         let kinds = ["A", "B"].map(|name| kind(name, None, Some("not measured"))).into();
         let unknown = Durations::ByGpu { kinds, rows_assumed: None };
-        assert_eq!(unknown.text().unwrap(), "no duration: not measured");
+        assert_eq!(unknown.text_under("duration").unwrap(), "no duration: not measured");
     }
 }

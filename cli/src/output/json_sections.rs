@@ -24,6 +24,7 @@ pub(crate) use super::images::IMAGES;
 pub(crate) use super::job::json::{ATTEMPTS, DETAILS};
 pub(crate) use super::job_line::JOBS;
 pub(crate) use super::limits::LIMITS;
+pub(crate) use super::prediction::GAIN;
 pub(crate) use super::provenance::PROVENANCE;
 pub(crate) use super::removal::REMOVALS;
 pub(crate) use super::stored::{PRUNED, STORED_BYTES};

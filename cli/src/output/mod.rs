@@ -37,6 +37,7 @@ mod oom_retry;
 mod pager;
 mod phase;
 mod plans;
+mod prediction;
 mod progress;
 mod provenance;
 mod recipe;
@@ -114,6 +115,7 @@ pub(crate) use models::{
 };
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
+pub(crate) use prediction::{Prediction, gain_text};
 pub(crate) use progress::Progress;
 pub(crate) use recipe::JobRecipe;
 pub(crate) use removal::{JobGroups, JobMarks, Removed, removed_part};

@@ -15,6 +15,7 @@
 pub mod advice;
 mod base_size;
 mod bisect;
+pub mod dealing;
 mod decoder_sizes;
 pub mod eval_job;
 pub mod evaluation_cost;
@@ -32,6 +33,7 @@ pub mod run_plan;
 mod server_sizing;
 mod serving;
 mod sizer;
+pub mod step_time;
 pub mod stored;
 pub mod streaming;
 pub mod task_decoder;

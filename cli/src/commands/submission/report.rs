@@ -14,7 +14,7 @@ use super::args::SendArgs;
 use crate::Failure;
 use crate::fleet::{FollowMode, FollowedEvent, Submitted, follow, sandbox_warnings};
 use crate::output::{
-    Colour, Durations, ExplanationReport, JobCard, Mode, Output, Show, Style, plan_summary,
+    Colour, ExplanationReport, JobCard, Mode, Output, Prediction, Show, Style, plan_summary,
     sanitize, sanitize_line, to_json,
 };
 
@@ -134,7 +134,7 @@ impl StepLines {
 
 /// Result of a dry run; empty if no coordinator has answered.
 #[derive(Default)]
-pub(crate) struct Plans(pub(crate) Vec<JobPlan>, pub(crate) Durations);
+pub(crate) struct Plans(pub(crate) Vec<JobPlan>, pub(crate) Prediction);
 
 impl Plans {
     /// Returns the placement of the first job.
@@ -180,8 +180,8 @@ impl Show for Plans {
         let [job] = &self.0[..] else { return self.table(style) };
         let plan =
             ExplanationReport::new(&job.plan, None).of_plan(&sanitize_line(&job.name), style);
-        let durations = self.1.text().map(|text| text + "\n").unwrap_or_default();
-        format!("{plan}\n{durations}nothing was sent")
+        let prediction = self.1.text().map(|text| text + "\n").unwrap_or_default();
+        format!("{plan}\n{prediction}nothing was sent")
     }
 
     fn json(&self) -> Value {

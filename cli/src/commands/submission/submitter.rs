@@ -36,7 +36,7 @@ use crate::fleet::{
     stages_to_run, submit, warn_of_drained_fleet, warn_of_limits,
 };
 use crate::hub::ModelFiles;
-use crate::output::{Durations, Output, limit_warning, sanitize_line};
+use crate::output::{Durations, Output, Prediction, limit_warning, sanitize_line};
 use crate::recipe::{
     Changes, InputFile, RecipeOnDisk, ResolvedRecipe, Uploads, keys_of, python_project, recipe_of,
 };
@@ -174,6 +174,9 @@ impl Submitter {
         let is_outline = run.recipe.data.paths.iter().any(|path| path.starts_with("job:"));
         if !is_outline && let Some(steps) = checked.steps_total() {
             self.rows.record(&run.recipe, steps);
+        }
+        if !is_outline && let Some(tokens) = checked.row_tokens() {
+            self.rows.record_tokens(&run.recipe, tokens);
         }
         Ok(Some(checked))
     }
@@ -432,11 +435,13 @@ impl Submitter {
         if let Submission::Pipeline(spec) = &mut submission {
             spec.stages = stages_to_run(spec.working_stages(), &verdict.reused_stages);
         }
-        let durations = match Box::pin(MeasuredFleet::ask(client)).await {
-            Ok(fleet) => fleet.durations(&submission, &self.rows),
-            Err(error) => Durations::Unknown(error.message),
+        let prediction = match Box::pin(MeasuredFleet::ask(client)).await {
+            Ok(fleet) => fleet.prediction(&submission, &self.rows),
+            Err(error) => {
+                Prediction { durations: Durations::Unknown(error.message), gains: Vec::new() }
+            }
         };
-        Ok(Plans(verdict.jobs, durations))
+        Ok(Plans(verdict.jobs, prediction))
     }
 
     /// Returns whether the last of these `stages` of a pipeline fits no GPU, and has no earlier result

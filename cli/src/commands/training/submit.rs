@@ -146,6 +146,8 @@ pub(crate) struct PlanJson<'a> {
     files: Vec<ListedFile>,
     /// [How long it would take](#durations).
     durations: Value,
+    /// [What idle GPUs would gain](#gain-of-idle-gpus).
+    idle_gpus: Value,
     /// [Where the job would run](#why-a-job-waits).
     fleet: Option<Value>,
 }
@@ -171,8 +173,8 @@ impl Show for Plan<'_> {
             }
         };
         let files = files.text("no files");
-        let durations = self.fleet.1.paragraph();
-        format!("{sizing}\n\n{durations}{files}\n\n{}", self.last_line())
+        let prediction = self.fleet.1.paragraph();
+        format!("{sizing}\n\n{prediction}{files}\n\n{}", self.last_line())
     }
 
     fn brief(&self, style: Style) -> String {
@@ -197,7 +199,8 @@ impl Show for Plan<'_> {
             vram_bytes_needed: self.estimate().total().0,
             vram_bytes_useful: self.useful().0,
             files: self.files.iter().map(InputFile::listed).collect(),
-            durations: self.fleet.1.json(),
+            durations: self.fleet.1.durations.json(),
+            idle_gpus: self.fleet.1.gain_json(),
             fleet: self.fleet.first().map(|fleet| fleet.json()),
         })
     }

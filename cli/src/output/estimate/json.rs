@@ -18,10 +18,12 @@ pub(super) struct EstimatesJson<'a> {
     #[serde(flatten)]
     pub(super) report: ReportJson<'a>,
     /// [The keys above](#memory-estimates) for the fleet's own device and GPUs, or `null`. Only
-    /// this key and the next depend on a fleet.
+    /// this key and the next two depend on a fleet.
     pub(super) fleet: Option<ReportJson<'a>>,
     /// [How long the job would take](#durations).
     pub(super) durations: Value,
+    /// [What idle GPUs would gain](#gain-of-idle-gpus).
+    pub(super) idle_gpus: Value,
 }
 
 #[derive(Serialize, JsonSchema)]

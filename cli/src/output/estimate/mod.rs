@@ -16,8 +16,8 @@ use self::json::{EstimatesJson, ReportJson};
 pub(crate) use self::row::Placed;
 use self::row::{Row, Way};
 use super::bar::bar;
-use super::durations::Durations;
 use super::phase::estimated_for;
+use super::prediction::Prediction;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, sanitize_line, to_json};
 
@@ -27,20 +27,21 @@ pub(crate) struct Estimates {
     pub(crate) report: EstimateReport,
     /// The same for the device and the GPUs of the fleet.
     pub(crate) fleet: Option<EstimateReport>,
-    pub(crate) durations: Durations,
+    pub(crate) prediction: Prediction,
 }
 
 impl Show for Estimates {
     fn table(&self, style: Style) -> String {
         let report = self.fleet.as_ref().unwrap_or(&self.report).table(style);
-        Vec::from_iter([report].into_iter().chain(self.durations.text())).join("\n\n")
+        Vec::from_iter([report].into_iter().chain(self.prediction.text())).join("\n\n")
     }
 
     fn json(&self) -> Value {
         to_json(&EstimatesJson {
             report: ReportJson::of(&self.report),
             fleet: self.fleet.as_ref().map(ReportJson::of),
-            durations: self.durations.json(),
+            durations: self.prediction.durations.json(),
+            idle_gpus: self.prediction.gain_json(),
         })
     }
 

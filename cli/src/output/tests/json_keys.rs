@@ -138,7 +138,15 @@ fn estimates() {
     let phases = Some((rollout, need.total()));
     let estimate = EstimateReport { phases, ..super::report_on(&sizer, &recipe, &[24, 8]) };
     let durations = crate::output::Durations::Absent;
-    let estimates = crate::output::Estimates { report: estimate, fleet: None, durations };
+    let gain = fleetune_scheduler::placement::idle_gpus::ExpectedGain {
+        gpus: 2,
+        speedup: 1.5,
+        obstacle: None,
+        is_asked: true,
+        assumes_length: true,
+    };
+    let prediction = crate::output::Prediction { durations, gains: vec![(String::new(), gain)] };
+    let estimates = crate::output::Estimates { report: estimate, fleet: None, prediction };
     assert_describes(&[ESTIMATES], &estimates.json());
 }
 

@@ -9,6 +9,7 @@
 //! cargo bench -p fleetune-scheduler --bench simulate -- forecast      # errors of forecasts
 //! cargo bench -p fleetune-scheduler --bench simulate -- speeds        # sweeps on unequal cards
 //! cargo bench -p fleetune-scheduler --bench simulate -- timed FILE    # for bench/gpu/default-sweep
+//! cargo bench -p fleetune-scheduler --bench simulate -- divided FILE  # likewise
 //! ```
 //!
 //! `TRACE` is a CSV file with a header and the columns
@@ -43,6 +44,7 @@ fn main() {
         ["scale"] => scale::run(),
         ["speeds"] => speeds::run(),
         ["timed", file] => timed::run(file),
+        ["divided", file] => timed::divide(file),
         ["policies"] => policies::run(None),
         ["policies", trace] => policies::run(Some(trace)),
         ["draw", folder] => {
@@ -51,7 +53,7 @@ fn main() {
             }
         }
         _ => println!(
-            "expected nothing, `scale`, `speeds`, `forecast`, `policies [TRACE]`, `timed FILE` or `draw FOLDER`, found {words:?}"
+            "expected nothing, `scale`, `speeds`, `forecast`, `policies [TRACE]`, `timed FILE`, `divided FILE` or `draw FOLDER`, found {words:?}"
         ),
     }
 }

@@ -1,7 +1,9 @@
-//! A sweep of whole trials whose times come from a file. bench/gpu/lab_time.py writes it, and reads
-//! the attempts that this part prints as JSON.
+//! A sweep whose times come from a file, and steps that are divided among GPUs. bench/gpu/lab_time.py writes the
+//! files, and reads what this part prints as JSON.
 
+use fleetune_estimate::dealing::{Exchange, predict};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::lab::{Attempt, Lab, Trials};
 use super::leader::{Leader, Mode};
@@ -10,6 +12,8 @@ use super::workload::Card;
 #[derive(Deserialize)]
 struct TimedSweep {
     trials: usize,
+    /// The strategy, which its keys may follow after commas.
+    strategy: String,
     /// Those that can take a trial.
     cards: Vec<TimedCard>,
 }
@@ -22,6 +26,8 @@ struct TimedCard {
     /// Its first trial, and one that finds what an earlier one has cached.
     first: TimedTrial,
     later: TimedTrial,
+    /// A trial that continues here with all other cards as its workers, and the step from which one does.
+    with_workers: Option<(u64, TimedTrial)>,
 }
 
 #[derive(Deserialize)]
@@ -36,7 +42,11 @@ struct TimedTrial {
 impl TimedSweep {
     fn trial_of(&self, attempt: &Attempt) -> &TimedTrial {
         let card = &self.cards[attempt.card];
-        if attempt.is_later { &card.later } else { &card.first }
+        match &card.with_workers {
+            Some((from, trial)) if attempt.first_step >= *from => trial,
+            _ if attempt.is_later => &card.later,
+            _ => &card.first,
+        }
     }
 }
 
@@ -55,20 +65,43 @@ impl Trials for TimedSweep {
         self.trial_of(attempt).steps_ms[attempt.first_step as usize..step as usize].iter().sum()
     }
 
-    /// No trial is pruned, so any loss will do.
+    /// The first trial wins.
     fn loss(&self, trial: usize, _: u64) -> Option<f64> {
         Some(trial as f64)
     }
 }
 
-pub(crate) fn run(file: &str) {
+fn read<T: DeserializeOwned>(file: &str) -> T {
     let text = std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{file}: {error}"));
-    let sweep: TimedSweep =
-        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{file}: {error}"));
+    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+/// The arguments of [`predict`] for several steps.
+#[derive(Deserialize)]
+struct DividedSteps {
+    steps: Vec<Vec<usize>>,
+    per_token: Vec<f64>,
+    link: f64,
+    conversion: f64,
+}
+
+/// Prints the gain of each step.
+pub(crate) fn divide(file: &str) {
+    let DividedSteps { steps, per_token, link, conversion } = read(file);
+    let exchange = Exchange { link, conversion };
+    println!(
+        "{:?}",
+        Vec::from_iter(steps.iter().map(|it| predict(it, &per_token, exchange).speedup))
+    );
+}
+
+pub(crate) fn run(file: &str) {
+    let sweep: TimedSweep = read(file);
+    let strategy = sweep.strategy.clone();
     // A card's speed only names its model here, and its memory tells the models apart.
     let of_card = |it: &TimedCard| Card { vram_bytes: it.vram_bytes, speed: it.vram_bytes as f64 };
     let (fleet, trials) = (Vec::from_iter(sweep.cards.iter().map(of_card)), sweep.trials);
     let mut lab = Lab::new(Leader::new(&fleet, 1, Mode::WithMoves), sweep);
-    lab.run_sweep("timed", "random", trials);
+    lab.run_sweep("timed", &strategy, trials);
     println!("{}", serde_json::to_string(&lab.ended).expect("attempts are numbers"));
 }

@@ -1,4 +1,4 @@
-//! Steps of runs that count epochs, from the rows that other runs have found in the same data.
+//! Steps of runs that count epochs, and lengths of rows, from what checks and other runs have found in the same data.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ type DataKey = (Vec<String>, String, Option<u64>, Option<usize>);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EpochRows {
     counted: BTreeMap<DataKey, f64>,
+    /// Mean tokens of a row.
+    tokens: BTreeMap<DataKey, f64>,
     /// Rows to assume for other data.
     pub assumed: Option<u64>,
 }
@@ -22,6 +24,17 @@ impl EpochRows {
         if let Duration::Epochs(epochs) = recipe.duration {
             self.counted.insert(data_key(recipe), steps as f64 * step_rows(recipe) / epochs);
         }
+    }
+
+    /// Records the mean tokens of a recipe's rows.
+    pub fn record_tokens(&mut self, recipe: &Recipe, tokens: f64) {
+        self.tokens.insert(data_key(recipe), tokens);
+    }
+
+    /// Returns the mean tokens of a recipe's rows, if they are known.
+    #[must_use]
+    pub fn tokens(&self, recipe: &Recipe) -> Option<f64> {
+        self.tokens.get(&data_key(recipe)).copied()
     }
 
     /// Returns the steps of a recipe, if it names them or its rows are known.

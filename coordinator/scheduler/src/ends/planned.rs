@@ -9,6 +9,7 @@ use super::outcomes::EndForecast;
 use super::workload::{BUILDS_MAX, WorkloadBuilder};
 use crate::Liveness;
 use crate::calibration::SpeedSummary;
+use crate::placement::idle_gpus::{ExpectedGain, expected_gain};
 use crate::state::idle_fleet::IdleFleet;
 use crate::state::queue::fit::is_accepted;
 use crate::state::{Agent, ResourceRequest, Room, State, Values};
@@ -81,6 +82,23 @@ pub fn durations(
         found.push(on(&measured, None));
     }
     found
+}
+
+/// Returns the gain of `use_idle_gpus` for each stage that can have one, with its name. That of a sweep is the gain
+/// of its first trial.
+#[must_use]
+pub fn gains(
+    fleet: &IdleFleet,
+    stages: &[StageSpec],
+    rows: &EpochRows,
+) -> Vec<(String, ExpectedGain)> {
+    let state = fleet.state();
+    let of_stage = |stage: &StageSpec| {
+        let job = first_jobs(state, &with_defaults(state, stage).work).into_iter().next()?;
+        let recipe = job.recipe()?;
+        Some((stage.name.clone(), expected_gain(fleet, &job.model, recipe, rows.tokens(recipe))?))
+    };
+    stages.iter().filter_map(of_stage).collect()
 }
 
 /// Returns the agents whose GPU would take some training. Other stages have no duration, so without a training

@@ -43,12 +43,15 @@ impl ExplainContext<'_> {
     /// for each idle one that it does not use.
     pub(super) fn other_gpus(&self, job: &Job) -> String {
         let (state, now_ms) = (self.state, self.now_ms());
-        if !job.is_lead() || !may_grow(job) {
+        if !job.is_lead() {
             return String::new();
         }
         let workers = self.agents_of_workers(job);
         let mut text =
             if workers.is_empty() { workers } else { format!(", and also on {workers}") };
+        if !may_grow(job) {
+            return text;
+        }
         let mut idle: BTreeMap<String, Vec<&AgentName>> = BTreeMap::new();
         for agent in
             open_agents(state, self.liveness, now_ms).filter(|it| it.allocations.jobs() == 0)

@@ -11,7 +11,7 @@ use fleetune_shared::{
     Requirements, Work,
 };
 
-use crate::calibration::EstimateCalibration;
+use crate::calibration::{EstimateCalibration, SpeedSummary};
 use crate::state::{Agent, Command, GpuPlan, Obstacle, ResourceRequest, Room, State};
 
 /// Agents without jobs and other programs: those of a fleet, this machine, or a card that a user names.
@@ -22,6 +22,7 @@ pub struct IdleFleet {
     is_any_agent: bool,
     /// Agents that are not connected. They give no answer, but a job may wait for them rather than offload.
     away: BTreeSet<AgentName>,
+    speeds: Option<SpeedSummary>,
 }
 
 /// Answer of placement on a job and one GPU of an [`IdleFleet`].
@@ -89,6 +90,12 @@ impl IdleFleet {
     pub fn corrected_by(mut self, corrections: EstimateCalibration) -> Self {
         self.state.corrections = corrections.into();
         self
+    }
+
+    /// Returns the fleet with the speeds that its coordinator has measured.
+    #[must_use]
+    pub fn with_speeds(self, speeds: Option<SpeedSummary>) -> Self {
+        Self { speeds, ..self }
     }
 
     /// Returns the fleet with the buses and the lockable memory that its agents have measured.
@@ -164,7 +171,7 @@ impl IdleFleet {
     }
 
     /// Returns the job of a recipe, whose offloading the fleet may switch on, and its request.
-    fn request(
+    pub(crate) fn request(
         &self,
         model: &ModelSpec,
         recipe: &Recipe,
@@ -191,11 +198,19 @@ impl IdleFleet {
         &self.state
     }
 
+    /// Returns the state in which each card has the measured speed of its GPU model.
+    pub(crate) fn timed_state(&self) -> State {
+        let mut state = self.state.clone();
+        self.speeds.iter().for_each(|speeds| state.set_speed_summary(speeds, |_| 1.0));
+        state
+    }
+
     fn without_agents(is_any_agent: bool) -> Self {
         Self {
             state: State { is_from_views: true, ..State::default() },
             is_any_agent,
             away: BTreeSet::new(),
+            speeds: None,
         }
     }
 

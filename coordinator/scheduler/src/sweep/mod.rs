@@ -33,6 +33,7 @@ pub mod progress;
 pub mod pruning;
 pub mod random;
 mod ranks;
+mod rungs;
 mod search;
 mod seeds;
 pub mod space;

@@ -10,9 +10,9 @@ use fleetune_shared::recipe::{
 use fleetune_shared::trial_label::SEED;
 use serde_json::{Value, json};
 
-use super::halving::fractions;
 use super::length_keys::varied_lengths;
 use super::random::RandomStream;
+use super::rungs::rungs_of;
 use super::seeds::Seeds;
 use super::space::{Domain, Point};
 use super::tied_keys::{TiedKeys, takes_integers};
@@ -117,7 +117,6 @@ impl Search {
         };
         let searched = sweep.parameters.iter().filter(|it| it.0 != SEED || !seeds.are_averaged());
         let parameters = searched.map(parameter).collect::<Result<Vec<_>, SweepError>>()?;
-        let halves = matches!(strategy, SweepStrategy::Asha | SweepStrategy::Hyperband);
         let is_population = strategy == SweepStrategy::Pbt;
         let fixed = |key: &&String| is_population && !Fact::Live.holds_for(key);
         if let Some(key) = sweep.parameters.keys().find(fixed) {
@@ -128,33 +127,7 @@ impl Search {
                            a key of the optimizer with `strategy: pbt`",
             });
         }
-        let (reduction, least) =
-            (sweep.reduction_factor.unwrap_or(3), sweep.min_resource.unwrap_or(0.1));
-        for (key, is_set) in [
-            ("reduction_factor", sweep.reduction_factor.is_some()),
-            ("min_resource", sweep.min_resource.is_some()),
-        ] {
-            if is_set && !halves && !(is_population && key == "min_resource") {
-                let expected = "it to be left out unless `strategy` is asha or hyperband";
-                return Err(SweepError::setting(key, "is set".into(), expected));
-            }
-        }
-        if !(2..=100).contains(&reduction) {
-            let found = format!("is {reduction}");
-            return Err(SweepError::setting("reduction_factor", found, "2 to 100"));
-        }
-        if !(0.001..=1.0).contains(&least) {
-            let expected = "a fraction of the run between 0.001 and 1";
-            return Err(SweepError::setting("min_resource", format!("is {least}"), expected));
-        }
-        let rungs = match strategy {
-            _ if halves => fractions(least, reduction as usize),
-            SweepStrategy::Pbt => {
-                let count = (1.0 / least).round() as usize;
-                (1..=count).map(|index| index as f64 / count as f64).collect()
-            }
-            _ => vec![1.0],
-        };
+        let (rungs, reduction) = rungs_of(sweep, strategy)?;
         let usual_trials =
             if is_population { POPULATION } else { TRIALS.next_multiple_of(seeds.group_size()) };
         let mut search = Self {
@@ -177,7 +150,7 @@ impl Search {
             metric,
             goal,
             rungs,
-            reduction: reduction as usize,
+            reduction,
         };
         if strategy == SweepStrategy::Grid {
             search.grid = search.combinations()?;

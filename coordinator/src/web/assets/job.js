@@ -13,8 +13,9 @@ const lastStep = () => lastPoint("tokens_per_second")[0];
 
 function gpusNote(hasEnded) {
   if (generates()) return hasEnded ? "have answered its prompts" : "answer its prompts now";
-  const [, gain] = lastPoint("gpu_speedup");
-  return gain === undefined ? "no step yet" : `last step ${number(gain, 1)} times as fast as on one`;
+  const times = (curves.gpu_speedup ?? []).map(([, gain]) => 1 / gain);
+  const gain = times.length / times.reduce((sum, time) => sum + time, 0);
+  return times.length ? `${hasEnded ? "steps were" : "so far"} ${number(gain, 1)} times as fast as on one` : "no step yet";
 }
 
 // A job with a result shows the value of its kept weights, and any other job its last value.

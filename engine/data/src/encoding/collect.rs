@@ -43,6 +43,12 @@ pub struct DataStats {
 }
 
 impl DataStats {
+    /// Returns the mean tokens of a row, with both sides of a pair; `None` without rows.
+    #[must_use]
+    pub fn row_tokens(&self) -> Option<f64> {
+        (self.rows > 0).then(|| self.tokens as f64 / self.rows as f64)
+    }
+
     /// Adds the statistics of other rows.
     pub(crate) fn add(&mut self, other: &Self) {
         self.rows += other.rows;

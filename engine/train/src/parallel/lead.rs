@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use fleetune_data::batch::TokenBatch;
+use fleetune_estimate::dealing::{Deal, Speed, deal};
 use fleetune_model::Model;
 use fleetune_shared::recipe::known_metrics::{GPU_SPEEDUP, GPUS};
 use fleetune_shared::{BlobHash, JobId, TrainerEvent};
 
-use super::dealing::{Average, Baseline, Deal, Speed, deal};
 use super::member::{Member, Standing};
 use super::messages::{Greeting, Message, Order, Packet, Share, hash};
+use super::pace::{Average, Baseline};
 use super::round::{Miss, Round, Sum};
 use super::values::{CHUNK_BYTES, Number};
 use crate::links::{LinkEvent, Links, Pacing};

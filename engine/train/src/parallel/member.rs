@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use fleetune_estimate::dealing::Speed;
 use fleetune_shared::BlobHash;
 
-use super::dealing::{Average, Speed};
+use super::pace::Average;
 
 /// Pause before a worker is greeted again whose link has ended.
 const GREETING_PAUSE: Duration = Duration::from_millis(500);

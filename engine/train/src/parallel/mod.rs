@@ -14,12 +14,12 @@
 //! A round counts whole or not at all. After a deadline, a lost link or a damaged sum, the lead computes
 //! the rows of all workers itself.
 
-mod dealing;
 mod exchange;
 mod gpus;
 mod lead;
 mod member;
 mod messages;
+mod pace;
 mod round;
 mod values;
 mod worker;

@@ -54,6 +54,7 @@ struct Findings {
     generated: Option<Rows>,
     is_partial: bool,
     steps_total: Option<u64>,
+    row_tokens: Option<f64>,
     validation_rows: Option<Vec<u64>>,
 }
 
@@ -109,6 +110,12 @@ impl Checked {
     #[must_use]
     pub fn steps_total(&self) -> Option<u64> {
         self.0.steps_total
+    }
+
+    /// Returns the mean tokens of the training rows that the check has read.
+    #[must_use]
+    pub fn row_tokens(&self) -> Option<f64> {
+        self.0.row_tokens
     }
 
     /// Returns the places of the validation rows in their files, if the check has read all rows.
@@ -243,6 +250,7 @@ pub(super) fn check(
         generated,
         is_partial: rows.is_partial,
         steps_total,
+        row_tokens: rows.loaded.as_ref().ok().and_then(|it| it.data.stats().row_tokens()),
         validation_rows,
     })))
 }

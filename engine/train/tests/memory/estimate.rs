@@ -248,7 +248,7 @@ pub(crate) fn device() -> Device {
 }
 
 /// Creates a model of SmolLM2's width.
-fn few_layers(folder: &Path) -> PathBuf {
+pub(crate) fn few_layers(folder: &Path) -> PathBuf {
     let config = json!({
         "model_type": "llama", "hidden_size": 576, "intermediate_size": 1536, "num_hidden_layers": 5,
         "num_attention_heads": 9, "num_key_value_heads": 3, "vocab_size": 8192,
@@ -275,12 +275,19 @@ pub(crate) fn family(path: PathBuf, keys: &str) -> PathBuf {
 }
 
 /// Runs one step on full rows into the folder `out`. Returns the measured peak and the estimate.
-fn run(
+fn run(out: &Path, model: &Path, size: (usize, usize), keys: &str) -> (ByteSize, Estimate) {
+    let summary = train(&order(out, model, size, keys), &mut SilentObserver)
+        .unwrap_or_else(|error| panic!("{keys}: {error}"));
+    (summary.memory_bytes_peak, summary.estimate.unwrap())
+}
+
+/// Returns the order of that run, and writes its rows.
+pub(crate) fn order(
     out: &Path,
     model: &Path,
     (rows, tokens): (usize, usize),
     keys: &str,
-) -> (ByteSize, Estimate) {
+) -> TrainOrder {
     let auto =
         if keys.contains("gradient_checkpointing") { "" } else { "gradient_checkpointing: auto\n" };
     let text = format!(
@@ -306,7 +313,7 @@ fn run(
     let (data, (count, length)) = (out.join("rows.jsonl"), synthetic_size(&recipe));
     let vocab = spec_of(model).unwrap().vocab_size;
     write_rows(&data, &recipe.objective, count, length, vocab).unwrap();
-    let order = TrainOrder {
+    TrainOrder {
         recipe,
         model: model.into(),
         data: data.into(),
@@ -318,10 +325,7 @@ fn run(
         memory_bytes_budget: None,
         pause_at: None,
         reward_models,
-    };
-    let summary =
-        train(&order, &mut SilentObserver).unwrap_or_else(|error| panic!("{keys}: {error}"));
-    (summary.memory_bytes_peak, summary.estimate.unwrap())
+    }
 }
 
 /// Runs a case, and returns whether its estimate is at least its peak and its tensors are close to

@@ -12,6 +12,7 @@ mod llama;
 mod lookup_tool;
 mod shared_prompts;
 mod tools;
+mod workers;
 
 use fleetune_compute::memory::TrackingAllocator;
 

@@ -18,6 +18,32 @@ fn scenario_on(family: &str, rows: &Path, more: &Value) -> Scenario {
     Scenario::new(&fixture(&format!("vision/{family}/model")), rows, keys)
 }
 
+/// Returns a run of a preference method on pairs about two images, whose files are in `folder`.
+pub(crate) fn preferences(folder: &Path, keys: &Value) -> Scenario {
+    let images = ["rows-0.png", "rows-1.png"];
+    let task = keys["task"].as_str().unwrap();
+    let rows = (0..8).map(|at| preference_row(folder, task, images[at / 2 % 2], at % 3 > 0));
+    let path = folder.join("rows.jsonl");
+    fs::write(&path, rows.map(|row| format!("{row}\n")).collect::<String>()).unwrap();
+    scenario_on("qwen3_vl", &path, keys)
+}
+
+/// Returns a row that prefers the good or the bad answer, and copies its image into `folder`.
+fn preference_row(folder: &Path, task: &str, image: &str, is_good: bool) -> Value {
+    let from = fixture(&format!("vision/qwen3_vl/images/{image}"));
+    fs::write(folder.join(image), fs::read(from).unwrap()).unwrap();
+    let prompt = json!([{"role": "user", "content": "What is in the picture?"}]);
+    let [good, bad] =
+        ["A triangle.", "Red and blue."].map(|it| json!([{"role": "assistant", "content": it}]));
+    let (first, second) = if is_good { (good, bad) } else { (bad, good) };
+    match task {
+        "kto" => {
+            json!({"prompt": prompt, "completion": first, "label": is_good, "images": [image]})
+        }
+        _ => json!({"prompt": prompt, "chosen": first, "rejected": second, "images": [image]}),
+    }
+}
+
 /// Returns a run on the six rows of a family.
 pub(crate) fn scenario(family: &str, mut keys: Value) -> Scenario {
     keys["assistant_only_loss"] = true.into();
@@ -170,20 +196,9 @@ fn the_text_model_trains_in_full_or_in_part_beside_a_frozen_tower() {
 fn every_objective_sees_the_image_that_its_answers_share() {
     let folder = tempfile::tempdir().unwrap();
     let rows = folder.path().join("rows.jsonl");
-    let prompt = json!([{"role": "user", "content": "What is in the picture?"}]);
-    let [good, bad] =
-        ["A triangle.", "Red and blue."].map(|it| json!([{"role": "assistant", "content": it}]));
     for task in ["dpo", "kto", "orpo", "cpo", "reward"] {
         let [one, other] = ["rows-0.png", "rows-1.png"].map(|image| {
-            let from = fixture(&format!("vision/qwen3_vl/images/{image}"));
-            fs::write(folder.path().join(image), fs::read(from).unwrap()).unwrap();
-            let row = |is_good: bool| {
-                let (first, second) = if is_good { (&good, &bad) } else { (&bad, &good) };
-                match task {
-                    "kto" => json!({"prompt": prompt, "completion": first, "label": is_good, "images": [image]}),
-                    _ => json!({"prompt": prompt, "chosen": first, "rejected": second, "images": [image]}),
-                }
-            };
+            let row = |is_good| preference_row(folder.path(), task, image, is_good);
             fs::write(&rows, format!("{}\n{}\n", row(true), row(task != "kto"))).unwrap();
             let keys = json!({
                 "task": task, "max_steps": 2, "per_device_train_batch_size": 2, "learning_rate": 1e-3,

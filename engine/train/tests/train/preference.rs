@@ -88,12 +88,17 @@ fn kto_follows_trl() {
 }
 
 /// Returns a run of tiny Llama on preference pairs or, for KTO, on labelled completions.
-pub(crate) fn preferences(mut recipe: Value) -> Scenario {
+pub(crate) fn preferences(recipe: Value) -> Scenario {
+    preferences_on("models/tiny-llama", recipe)
+}
+
+/// Returns the same on the fixture of a `model`.
+pub(crate) fn preferences_on(model: &str, mut recipe: Value) -> Scenario {
     recipe["max_length"] = 96.into();
     recipe["over_length"] = "truncate".into();
     let rows = if recipe["task"] == "kto" { "kto.rows.jsonl" } else { "dpo.rows.jsonl" };
     let rows = fixture("train/tiny-llama").join(rows);
-    Scenario::new(&fixture("models/tiny-llama"), &rows, recipe)
+    Scenario::new(&fixture(model), &rows, recipe)
 }
 
 /// Returns a run with a new adapter and the additional recipe keys `keys`.

@@ -14,7 +14,7 @@ use fleetune_train::run::work;
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
-use crate::preference::preferences;
+use crate::preference::{preferences, preferences_on};
 use crate::{Scenario, Watch, experts, images};
 
 const LEAD: u64 = 1;
@@ -295,6 +295,52 @@ fn experts_and_images_follow_one_gpu() {
         let more = json!({"freeze_vision_tower": is_frozen});
         follows_one_gpu(|| validated(images::scenario("qwen3_vl", keys(more.clone()))));
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn dpo_and_kto_with_experts_and_images_follow_one_gpu() {
+    for task in ["dpo", "kto"] {
+        let more = json!({"task": task, "target_parameters": ["experts.gate_up_proj", "experts.down_proj"]});
+        let on_experts = || preferences_on("families/qwen3_moe/model", keys(more.clone()));
+        follows_one_gpu(|| validated(on_experts()));
+        let folder = tempfile::tempdir().unwrap();
+        let keys = keys(json!({"task": task, "freeze_vision_tower": false}));
+        follows_one_gpu(|| validated(images::preferences(folder.path(), &keys)));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn dpo_and_kto_lose_no_row_to_a_lost_or_frozen_worker() {
+    for task in ["dpo", "kto"] {
+        let begin = || validated(preferences(keys(json!({"task": task}))));
+        let alone = begin().steps();
+        for (is_noticed, deadline) in [(true, PATIENT), (false, Duration::from_secs(8))] {
+            let script = after(2, |pool| pool.lose(3, is_noticed));
+            let lead = lead(&begin(), &[2, 3], deadline, &script);
+            lead.assert_equals(&alone, 1e-4);
+            let gpus = lead.gpus();
+            assert!(gpus.starts_with('3') && gpus.contains('1') && gpus.ends_with('2'), "{gpus}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn sums_in_bf16_change_the_validation_loss_less_than_the_seed_does() {
+    let last_loss = |steps: &[&StepMetrics]| steps.last().unwrap().extra["eval_loss"];
+    let losses = [1, 2, 3].map(|seed| {
+        let begin = || sft(json!({"dtype": "bfloat16", "seed": seed, "learning_rate": 1e-2}));
+        let lead = lead(&begin(), &[2, 3], PATIENT, &|_, _| ());
+        assert!(lead.gpus().starts_with('3'));
+        (last_loss(&Vec::from_iter(&begin().steps())), last_loss(&lead.watch.steps()))
+    });
+    eprintln!("validation losses on one GPU and on three: {losses:?}");
+    let mut alone = losses.map(|(alone, _)| alone);
+    alone.sort_by(f64::total_cmp);
+    let spread = alone[2] - alone[0];
+    assert!(losses.iter().all(|(alone, divided)| (alone - divided).abs() < spread), "{losses:?}");
 }
 
 #[test]

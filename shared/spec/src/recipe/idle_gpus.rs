@@ -25,6 +25,17 @@ impl Recipe {
         self.keys.use_idle_gpus == Some(true) && !self.kind().makes_rows()
     }
 
+    /// Returns the same training with the key; `None` if it cannot have workers.
+    pub fn with_workers(&self) -> Option<Self> {
+        let keys = RecipeKeys { use_idle_gpus: Some(true), ..self.keys().clone() };
+        let has_workers = Self::try_from(keys).is_ok_and(|it| it.trains_with_workers());
+        has_workers.then(|| {
+            let mut recipe = self.clone();
+            recipe.keys.use_idle_gpus = Some(true);
+            recipe
+        })
+    }
+
     /// Returns the recipe for one GPU, which begins at this part.
     #[must_use]
     pub fn with_first_part(mut self, part: u64) -> Self {

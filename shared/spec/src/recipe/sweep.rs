@@ -70,6 +70,13 @@ pub struct SweepFile {
     /// compared. Under `pbt`, fraction of the steps between two comparisons. Default 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_resource: Option<f64>,
+    /// Under `asha`, the fractions of the steps after which trials are compared, in place of
+    /// those that follow from `min_resource`. They must rise, and lie below 1.
+    ///
+    /// For example, with five trials, `rungs: [0.333]` and `reduction_factor: 5`, only the best
+    /// trial continues after a third of the steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rungs: Option<Vec<f64>>,
     /// Limits after which no new trial begins, such as `{gpu_hours: 12}` or `{steps: 10000}`.
     /// Trials that have begun are completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,21 +1,24 @@
 //! A training on three agents equals that of one, whatever happens to its workers, its lead and the coordinator.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use fleetune_proto::Client;
 use fleetune_shared::{JobId, StepMetrics};
 use fleetune_tests::{Sandbox, demo_asset, reserved_address, wait_for, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::coordinators::Coordinators;
+use super::machine::{Homes, until};
 use super::succeeded;
 use crate::PROGRAM;
 use crate::small_model::small_model;
 
 const AGENTS: [&str; 3] = ["one", "two", "three"];
 
-fn recipe(sandbox: &Sandbox, steps: u64, uses_idle_gpus: bool) -> PathBuf {
-    let path = sandbox.folder().join("pool.yaml");
+fn recipe(folder: &Path, steps: u64, uses_idle_gpus: bool) -> PathBuf {
+    let path = folder.join("pool.yaml");
     let text = format!(
         "model_name_or_path: {}\ndataset_name: {}\nr: 4\nmax_steps: {steps}\nsave_steps: 2\ndtype: float32\n\
          max_length: 128\nper_device_train_batch_size: 8\ngradient_accumulation_steps: 6\nlearning_rate: 1e-4\n\
@@ -57,7 +60,7 @@ fn signal_trainer(sandbox: &Sandbox, agent: &str, signal: Signal) {
 fn a_training_on_several_agents_has_the_losses_of_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
     start_agent(&mut sandbox, AGENTS[0]);
-    let job = sandbox.submit(&recipe(&sandbox, 100_000, true));
+    let job = sandbox.submit(&recipe(sandbox.folder(), 100_000, true));
     step_with(&sandbox, job, 1.0);
 
     // A busy machine may make the job give a worker back, so each fault meets one that has just joined.
@@ -79,7 +82,7 @@ fn a_training_on_several_agents_has_the_losses_of_one() {
     step_with(&sandbox, job, 2.0);
 
     // Each waiting job gets an agent, and the number that follows.
-    let others = [(); 2].map(|()| sandbox.submit(&recipe(&sandbox, 2, false)));
+    let others = [(); 2].map(|()| sandbox.submit(&recipe(sandbox.folder(), 2, false)));
     assert_eq!(others, [job + 1, job + 2]);
     for other in others {
         succeeded(&sandbox, other);
@@ -90,13 +93,66 @@ fn a_training_on_several_agents_has_the_losses_of_one() {
     assert!(shown.contains("times as fast as one"), "{shown}");
     wait_until("all trainers to end", || sandbox.trainers().is_empty());
 
-    let alone = sandbox.submit(&recipe(&sandbox, count, false));
+    let alone = sandbox.submit(&recipe(sandbox.folder(), count, false));
     succeeded(&sandbox, alone);
-    let (found, expected) = (steps(&sandbox, job), steps(&sandbox, alone));
+    let found = steps(&sandbox, job);
     assert!(found.len() as u64 > count / 2);
+    assert_same_losses(&found, &steps(&sandbox, alone));
+}
+
+fn assert_same_losses(found: &[StepMetrics], expected: &[StepMetrics]) {
     for step in found {
         let of_one = &expected[step.step as usize - 1];
         assert_eq!(step.supervised_tokens, of_one.supervised_tokens);
         assert!((step.loss / of_one.loss - 1.0).abs() < 1e-4, "{step:?}, not {of_one:?}");
     }
+}
+
+/// Waits for a step after `after` that had workers. Returns all steps so far.
+async fn until_divided(client: &Client, job: JobId, after: u64) -> Vec<StepMetrics> {
+    until("a step on several GPUs", async || {
+        let steps = client.metrics(job).await.map_err(|it| it.message)?;
+        let is_divided = |it: &StepMetrics| it.step > after && it.extra["gpus"] > 1.0;
+        if steps.iter().any(is_divided) { Ok(steps) } else { Err(format!("{:?}", steps.last())) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn the_gpus_of_one_process_train_together_through_a_change_of_leader() {
+    let homes = Homes::new();
+    let mut fleet = Coordinators::on_loopback(&homes).await;
+    let leader = fleet.wait_until_whole().await;
+    let (desk, other) = (homes.machine("desk"), fleet.others(&[leader])[0]);
+    let (address, client) = (fleet.members[other].address.clone(), fleet.client(other));
+    let agent = format!("agent --join {address} --device cpu --vram 1GiB --max-jobs-per-gpu 1");
+    let submit = async |steps, uses_idle_gpus| {
+        recipe(desk.home(), steps, uses_idle_gpus);
+        let job = desk.json(&format!("--coordinator {address} submit pool.yaml")).await;
+        JobId(job["id"].as_u64().unwrap())
+    };
+    let mut workstation = homes.machine("workstation");
+    workstation.start(&format!("{agent} --name box --gpu 0,1"));
+    let job = submit(100_000, true).await;
+    let before = until_divided(&client, job, 0).await.last().unwrap().step;
+
+    fleet.members[leader].machine.kill_9();
+    fleet.wait_for_leader(&fleet.others(&[leader])).await;
+    // A busy machine may have made the job give its worker back, and only the new leader can give it another.
+    let mut later = homes.machine("later");
+    later.start(&format!("{agent} --name later --share {}", reserved_address()));
+    let joined = until("the new leader to assign a worker", async || {
+        let agents = client.agents().await.map_err(|it| it.message)?;
+        let has_joined = agents.iter().any(|it| it.name.as_str() == "later" && it.jobs == [job]);
+        let steps = client.metrics(job).await.map_err(|it| it.message)?;
+        steps.last().filter(|_| has_joined).map(|it| it.step).ok_or(format!("{agents:?}"))
+    });
+    let found = until_divided(&client, job, joined.await.max(before)).await;
+    assert_eq!(client.job(job).await.unwrap().attempt.0, 1);
+
+    desk.json(&format!("--coordinator {address} job cancel {job}")).await;
+    let alone = submit(found.last().unwrap().step, false).await;
+    desk.json(&format!("--coordinator {address} job wait {alone}")).await;
+    assert_same_losses(&found, &client.metrics(alone).await.unwrap());
 }

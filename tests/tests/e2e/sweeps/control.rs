@@ -89,7 +89,7 @@ fn the_sweep_of_init_grows_past_its_edge() {
     let init = "init base rows.jsonl --sweep --set name=s --set max_steps=3";
     // Scripts read these keys, change them and extend the sweep, so only --grow gives the grid.
     let recipe = &lab.json(&format!("{init} --out -"))["recipe"];
-    assert!(recipe["sweep"]["max_trials"] == 8 && recipe["sweep_grow"].is_null(), "{recipe}");
+    assert!(recipe["sweep"]["max_trials"] == 4 && recipe["sweep_grow"].is_null(), "{recipe}");
     assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 1e-2);
     for (flags, rates) in
         [("--out -", [5e-4, 1.5e-3, 4.5e-3]), ("--set learning_rate=3e-4", [1e-4, 3e-4, 9e-4])]

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::Failure;
 use crate::context::{Context, build};
 use crate::fleet::MeasuredFleet;
-use crate::output::{Durations, sanitize_line};
+use crate::output::{Prediction, sanitize_line};
 
 /// Time to wait for a coordinator for which the user has a login, and for any other. Without a
 /// login there is often no fleet at all.
@@ -51,10 +51,10 @@ impl Fleet {
         Ok(Self { device, measured })
     }
 
-    pub(super) fn durations(&self, recipe: &Recipe, model: &ModelSpec) -> Durations {
+    pub(super) fn prediction(&self, recipe: &Recipe, model: &ModelSpec) -> Prediction {
         let work = Work::Train { recipe: Box::new(recipe.clone()) };
         let job = JobSpec::new(recipe.name.clone(), work, Vec::new(), model.clone());
-        self.measured.durations(&Submission::Jobs(vec![job]), &EpochRows::default())
+        self.measured.prediction(&Submission::Jobs(vec![job]), &EpochRows::default())
     }
 }
 

@@ -34,7 +34,7 @@ use crate::commands::options::device::DeviceArg;
 use crate::commands::options::method::complete_online;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Durations, EstimateReport, Estimates, Int8Report, Mode, Offloaded, Output};
+use crate::output::{EstimateReport, Estimates, Int8Report, Mode, Offloaded, Output, Prediction};
 use crate::recipe::{
     QuantizedTraining, RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path,
 };
@@ -180,7 +180,7 @@ impl Estimate {
             context.output.warn(&warning);
         }
         let report = report_of(&sizer, &recipe, &cards, encoders);
-        let mut estimates = Estimates { report, fleet: None, durations: Durations::Absent };
+        let mut estimates = Estimates { report, fleet: None, prediction: Prediction::default() };
         if !self.gpu.is_empty() || self.vram.is_some() || context.output.mode == Mode::Quiet {
             return Ok(estimates);
         }
@@ -190,9 +190,9 @@ impl Estimate {
         {
             match self.on_fleet(&mut disk, sizer, &fleet, &mut fallback, encoders, &context.output)
             {
-                Ok((report, durations)) => {
+                Ok((report, prediction)) => {
                     estimates.fleet = Some(report);
-                    estimates.durations = durations;
+                    estimates.prediction = prediction;
                 }
                 Err(failure) => note_absence(context, &failure),
             }
@@ -241,7 +241,7 @@ impl Estimate {
         fallback: &mut Option<QuantizedTraining>,
         encoders: ByteSize,
         output: &Output,
-    ) -> Result<(EstimateReport, Durations), Failure> {
+    ) -> Result<(EstimateReport, Prediction), Failure> {
         let agents = Targets::Fleet(Box::new(fleet.measured.idle()));
         match &mut sizer {
             Sizer::Fleetune { device, .. } => *device = fleet.device,
@@ -249,15 +249,15 @@ impl Estimate {
         }
         self.fit_storage(disk, &sizer, &agents, fallback, output)?;
         let (recipe, _) = self.prepared(disk, &sizer)?;
-        let durations = match &sizer {
+        let prediction = match &sizer {
             Sizer::Fleetune { model, .. } => {
                 let waits = fleet.measured.idle().programs_note(model, &recipe, encoders);
                 waits.inspect(|note| output.note(note));
-                fleet.durations(&recipe, model)
+                fleet.prediction(&recipe, model)
             }
-            Sizer::Torch { .. } => Durations::Absent,
+            Sizer::Torch { .. } => Prediction::default(),
         };
-        Ok((report_of(&sizer, &recipe, &agents, encoders), durations))
+        Ok((report_of(&sizer, &recipe, &agents, encoders), prediction))
     }
 
     /// Takes the `fallback` if the run fits none of the `targets` without it, as a submission does.

@@ -59,6 +59,7 @@ const PARAGRAPHS: [&[&str]; 6] = [
         "num_train_epochs",
         "per_device_train_batch_size",
         "gradient_accumulation_steps",
+        "use_idle_gpus",
     ],
     &[
         "test_split_size",

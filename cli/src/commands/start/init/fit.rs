@@ -2,6 +2,7 @@
 
 use fleetune_estimate::advice::micro_batch_min;
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
+use fleetune_scheduler::placement::idle_gpus::{ExpectedGain, expected_gain};
 use fleetune_scheduler::state::Obstacle;
 use fleetune_scheduler::state::idle_fleet::GpuAnswer;
 use fleetune_scheduler::state::queue::int8::int8_notes;
@@ -71,6 +72,10 @@ pub(super) struct Fitted {
     pub(super) wait: Option<String>,
     /// Notes on the GPUs where a given `int8_matmul` has no effect.
     pub(super) int8: Vec<String>,
+    /// Number of GPUs that take the recipe.
+    pub(super) gpus: usize,
+    /// Effect of `use_idle_gpus`, if the recipe can have that key.
+    pub(super) gain: Option<ExpectedGain>,
 }
 
 /// Keys that a candidate differs in.
@@ -148,6 +153,8 @@ pub(super) fn choose(
         answer_factor: factors.fold(1.0, f64::max),
         wait: target.agents.programs_note(model, recipe, ByteSize(0)),
         int8: int8_notes(model, recipe, target.device(), int8_uses),
+        gpus: plans().count(),
+        gain: expected_gain(&target.agents, model, recipe, Some(rows.validation.row_tokens)),
     };
     *draft = found.draft;
     rows.describe_length(draft, found.recipe.data.max_length as u64);

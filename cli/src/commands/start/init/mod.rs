@@ -99,7 +99,8 @@ use crate::recipe::{
 /// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
 /// that one row fits. The recipe gets `activation_offloading` if more GPUs then take it, and
 /// `layer_offloading` if none does otherwise. Rows are shortened only if no GPU holds them even so,
-/// and then leave 4 GiB of a whole machine to its other programs if they can.
+/// and then leave 4 GiB of a whole machine to its other programs if they can. The recipe gets
+/// `use_idle_gpus` if the fleet's GPUs are predicted to make a step at least 1.3 times as fast.
 ///
 /// With `--set task=grpo` or `rloo`, the rows are prompts, and their answers decide the reward. See
 /// `fleetune docs reinforcement-learning`.
@@ -124,10 +125,11 @@ pub(crate) struct Init {
     /// Fit a GPU with this memory size instead of the fleet's, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Add a sweep of eight trials, spread evenly over a range of learning rates
+    /// Add a sweep of four to eight trials, spread evenly over a range of learning rates
     ///
-    /// The trials are stratified, and range from a tenth of the recipe's learning rate to ten times
-    /// it.
+    /// There is one trial for each GPU that fits the recipe. The trials are stratified, and range
+    /// from a tenth of the recipe's learning rate to ten times it. If the recipe has
+    /// `use_idle_gpus`, only the best trial continues after a third of the steps.
     #[arg(long)]
     sweep: bool,
     /// With --sweep: begin with only three rates, and add more while an outer one wins
@@ -238,12 +240,8 @@ impl Init {
             fitted = fit(&mut draft, &rows)?;
         }
         fitted.wait.iter().chain(&fitted.int8).for_each(|note| output.note(note));
-        if self.sweep {
-            let rate = draft.recipe()?.schedule.learning_rate;
-            sweep::describe(&mut draft, rate, self.grow);
-            let checked = fleetune_scheduler::sweep::check::check(&draft.written()?);
-            checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
-        }
+        let pruning =
+            if self.sweep { sweep::complete(&mut draft, self.grow, fitted.gpus)? } else { None };
         disk.file = draft.written()?;
         rows::confirm(&draft, &disk, &mut rows, tools, output)?;
         tasks::check(&disk, &mut tasks::preflight_with(tools))?;
@@ -261,6 +259,7 @@ impl Init {
             output.warn(&warning);
         }
         let mut lines = vec![fitted.summary.clone()];
+        lines.extend(pruning.map(String::from));
         lines.extend(images.map(|it| it.text()));
         lines.extend(rows.sampling.and_then(|it| it.summary));
         let summary = lines.join("\n");
@@ -332,7 +331,7 @@ impl Init {
         }
         draft.put("check_result", true, "compare the result and its answers with the base");
         if self.sweep {
-            sweep::describe(&mut draft, 1.0, self.grow);
+            sweep::describe(&mut draft, 1.0, self.grow, 1);
         }
         online::begin(&mut draft)?;
         if !self.score.is_empty() {

@@ -1,5 +1,6 @@
 //! Keys that depend on the GPUs: those of memory, and then those of the schedule.
 
+use fleetune_scheduler::placement::idle_gpus::ExpectedGain;
 use fleetune_shared::ModelSpec;
 
 use super::draft::Draft;
@@ -8,12 +9,43 @@ use super::rows::Rows;
 use super::target::Target;
 use super::{online, schedule, score};
 use crate::Failure;
-use crate::output::sanitize_line;
+use crate::output::{gain_text, sanitize_line};
 
-/// Fits a draft to its GPUs and gives it a schedule. If streamed blocks make scored answers too slow, it
-/// withdraws the scorers that `init` has proposed, and the summary says so. A step of supervised training gets
-/// `rows_per_step` rows.
+const IDLE_GPUS: &str = "use_idle_gpus";
+
+/// Fits a draft to its GPUs and gives it a schedule. A step of supervised training gets `rows_per_step` rows.
+/// It adds `use_idle_gpus` if that is worthwhile, and if the key's memory neither excludes a GPU nor shortens rows.
 pub(super) fn describe(
+    draft: &mut Draft,
+    model: &ModelSpec,
+    target: &Target,
+    rows: &Rows,
+    rows_per_step: u64,
+) -> Result<Fitted, Failure> {
+    let fit = |draft: &mut Draft| with_schedule(draft, model, target, rows, rows_per_step);
+    let gains = |it: &Fitted| it.gain.as_ref().is_some_and(ExpectedGain::is_worthwhile);
+    let mut with_key = draft.clone();
+    let mut fitted = fit(draft)?;
+    if gains(&fitted) && !draft.is_given(&[IDLE_GPUS]) {
+        with_key.put(IDLE_GPUS, true, "idle GPUs join; remove it to repeat runs bit for bit");
+        let refitted = fit(&mut with_key)?;
+        let has_same_rows = with_key.recipe()?.data.max_length == draft.recipe()?.data.max_length;
+        if gains(&refitted) && refitted.gpus >= fitted.gpus && has_same_rows {
+            (*draft, fitted) = (with_key, refitted);
+        }
+    }
+    if let Some(gain) = fitted.gain.as_ref().filter(|it| it.is_asked) {
+        fitted.summary += &format!("\n{}.", gain_text(gain));
+        if gain.gpus > 1 {
+            fitted.summary += "\nThe bits of the result then depend on the GPUs that take part.";
+        }
+    }
+    Ok(fitted)
+}
+
+/// Does that for the keys that the draft has. If streamed blocks make scored answers too slow, it withdraws the
+/// scorers that `init` has proposed, and the summary says so.
+fn with_schedule(
     draft: &mut Draft,
     model: &ModelSpec,
     target: &Target,

@@ -44,7 +44,7 @@ use crate::fleet::{
 };
 use crate::hub::ModelFiles;
 use crate::output::{
-    Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line, to_json,
+    Mode, Output, Prediction, Show, Style, SweepTable, Table, quantity, sanitize_line, to_json,
 };
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
@@ -259,7 +259,7 @@ impl Sweep {
             Box::pin(checked(context, &mut disk, (&self.set, None), &self.args)).await?;
         let submission = Submission::Sweep(Box::new(spec.clone()));
         if send.dry_run {
-            let mut durations = Durations::Absent;
+            let mut prediction = Prediction::default();
             match context.client() {
                 // Listing the trials needs no login.
                 Err(Failure::Error(why)) => output.warn(&sanitize_line(&why.message)),
@@ -268,13 +268,13 @@ impl Sweep {
                     for job in &plans.0 {
                         output.note(&sanitize_line(&format!("{}: {}", job.name, job.plan.summary)));
                     }
-                    durations = plans.1;
-                    if let Some(text) = durations.text_of_sweep() {
+                    prediction = plans.1;
+                    if let Some(text) = prediction.text_of_sweep() {
                         output.note(&text);
                     }
                 }
             }
-            return output.show(&Trials::of(&spec, durations)?);
+            return output.show(&Trials::of(&spec, prediction)?);
         }
         let client = context.client()?;
         let name = submitter.send(&client, submission).await?.group;
@@ -525,10 +525,10 @@ fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure>
 const TRIALS_SHOWN: usize = 20;
 
 /// Trials that do not depend on results, each with its model, and the whole sweep's durations.
-struct Trials<'a>(Vec<(Trial, &'a ModelSpec)>, Durations);
+struct Trials<'a>(Vec<(Trial, &'a ModelSpec)>, Prediction);
 
 impl<'a> Trials<'a> {
-    fn of(sweep: &'a SweepSpec, durations: Durations) -> Result<Self, Failure> {
+    fn of(sweep: &'a SweepSpec, prediction: Prediction) -> Result<Self, Failure> {
         let fitted = |trial: Trial| {
             let lacks = || Failure::new("internal", "a trial has no inputs");
             let model = &sweep.inputs_of(&trial.values).ok_or_else(lacks)?.model;
@@ -539,7 +539,7 @@ impl<'a> Trials<'a> {
             .into_iter()
             .map(fitted)
             .collect::<Result<_, _>>()
-            .map(|trials| Self(trials, durations))
+            .map(|trials| Self(trials, prediction))
     }
 }
 
@@ -556,6 +556,8 @@ pub(crate) struct TrialJson<'a> {
     /// [How long the whole sweep would take](#durations), the same in each trial. An object whose
     /// `gpu` is `null` stands for all measured GPUs together.
     sweep_durations: Value,
+    /// [What idle GPUs would gain](#gain-of-idle-gpus) for the first trial, the same in each trial.
+    idle_gpus: Value,
 }
 
 impl Show for Trials<'_> {
@@ -591,7 +593,8 @@ impl Show for Trials<'_> {
                 sweep_keys: &trial.keys,
                 estimate: &estimate,
                 vram_bytes_needed: estimate.total().0,
-                sweep_durations: self.1.json(),
+                sweep_durations: self.1.durations.json(),
+                idle_gpus: self.1.gain_json(),
             })
         };
         self.0.iter().map(one).collect()

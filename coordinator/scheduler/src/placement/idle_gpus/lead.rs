@@ -53,28 +53,37 @@ pub(crate) fn obstacle<'a>(
     agent: &Agent,
     now_ms: u64,
 ) -> Option<Obstacle<'a>> {
-    let trainers = Vec::from_iter(state.trainers_of(lead));
-    let (spec, device) = (lead.attempt_spec(), agent.family.device);
+    let trainers = Vec::from_iter(state.trainers_of(lead).map(|it| it.agent));
+    let rest = lead.ended_workers.get(&agent.name).filter(|it| it.retry_ms() > now_ms);
+    obstacle_beside(lead, &trainers, |it| lead.uses_int8_on(it), agent)
+        .or_else(|| rest.map(|it| Obstacle::Rests(&it.why, it.retry_ms() - now_ms)))
+}
+
+/// Returns the same apart from earlier workers, for a training on the agents `trainers`, of which the first
+/// has the lead.
+pub(super) fn obstacle_beside(
+    job: &Job,
+    trainers: &[&Agent],
+    uses_int8: impl Fn(&Agent) -> bool,
+    agent: &Agent,
+) -> Option<Obstacle<'static>> {
+    let (spec, device) = (job.attempt_spec(), agent.family.device);
     let gpus_max = spec.recipe().map_or(1, |it| step_gpus_max(&spec.model, it, device));
-    let is_large = lead.estimate(device).is_some_and(|it| it.adapter > ADAPTER_BYTES_MAX);
     // Each trainer may have to open a link to a later one.
     let is_reached = agent.offer.worker_links.as_ref().is_some_and(|links| {
-        trainers.iter().all(|it| links.is_reached_from(it.agent.offer.worker_links.as_ref()))
+        trainers.iter().all(|it| links.is_reached_from(it.offer.worker_links.as_ref()))
     });
-    let lead_agent = trainers.first().map(|it| it.agent);
-    let rest = lead.ended_workers.get(&agent.name).filter(|it| it.retry_ms() > now_ms);
-    if lead.device() != Some(device) {
-        Some(Obstacle::OtherDevice)
-    } else if trainers.len() >= gpus_max {
+    let Some(lead) = trainers.first().filter(|it| it.family.device == device) else {
+        return Some(Obstacle::OtherDevice);
+    };
+    if trainers.len() >= gpus_max {
         Some(Obstacle::FewRows(gpus_max))
-    } else if is_large {
+    } else if job.estimate(device).is_some_and(|it| it.adapter > ADAPTER_BYTES_MAX) {
         Some(Obstacle::LargeAdapter)
-    } else if lead_agent.is_some_and(|it| lead.uses_int8_on(it)) && !lead.uses_int8_on(agent) {
+    } else if uses_int8(lead) && !uses_int8(agent) {
         Some(Obstacle::NoInt8)
-    } else if !is_reached {
-        Some(Obstacle::Unreachable)
     } else {
-        rest.map(|it| Obstacle::Rests(&it.why, it.retry_ms() - now_ms))
+        (!is_reached).then_some(Obstacle::Unreachable)
     }
 }
 

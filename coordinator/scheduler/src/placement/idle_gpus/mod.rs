@@ -9,6 +9,7 @@
 //!    of the worker that would end last.
 //! 3. A worker ends if its job owes the GPU to another such job ([`sharing`]).
 
+mod gain;
 pub(crate) mod lead;
 mod paces;
 mod sharing;
@@ -17,6 +18,7 @@ mod taker;
 
 use std::cmp::Reverse;
 
+pub use self::gain::{ExpectedGain, expected_gain};
 pub use self::paces::Paces;
 use self::paces::StepOf;
 use self::sharing::Shares;

@@ -44,9 +44,11 @@ impl State {
             job.gpu_ms_unrecorded += gpu_ms;
             let Some(agent) = worker.agent() else { return };
             let ended = job.ended_workers.entry(agent.clone()).or_default();
+            if gpu_ms >= USEFUL_MS_MIN {
+                ended.failures = 0;
+            }
             if let Some(why) = failure {
-                let earlier = if gpu_ms < USEFUL_MS_MIN { ended.failures } else { 0 };
-                *ended = EndedWorker { failures: earlier + 1, failed_ms: now_ms, why };
+                *ended = EndedWorker { failures: ended.failures + 1, failed_ms: now_ms, why };
             }
         });
         effects.extend([Effect::JobChanged(id), Effect::JobChanged(lead), Effect::Replan]);

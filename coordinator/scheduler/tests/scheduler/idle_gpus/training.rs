@@ -158,6 +158,29 @@ fn the_end_of_a_worker_leaves_its_job_alone_and_its_gpu_rests() {
 }
 
 #[test]
+fn a_worker_that_has_helped_for_long_clears_the_failures_on_its_agent() {
+    let (mut it, id) = begun(2);
+    end_worker(&mut it, id, FailureKind::Input);
+    it.run(62);
+    it.fleet.wait(1_800_000);
+    let other = it.fleet.submit(of("bob", needs(6.0)));
+    it.lead();
+    it.fleet.apply(Command::Cancel { job: other, now_ms: it.fleet.now_ms });
+    it.lead();
+    end_worker(&mut it, id, FailureKind::Input);
+    it.run(62);
+    assert_eq!(it.workers(id).len(), 1);
+}
+
+#[test]
+fn a_job_that_is_being_stopped_still_names_its_workers() {
+    let (mut it, id) = begun(2);
+    it.fleet.stop(id, None).reply.unwrap();
+    let summary = it.fleet.explain(id).summary;
+    assert!(summary.contains(", and also on `gpu"), "{summary}");
+}
+
+#[test]
 fn workers_end_with_the_attempt_of_their_lead() {
     let (mut it, id) = begun(3);
     let (before, agent) = (it.workers(id), it.fleet.place(id).unwrap().to_owned());

@@ -78,7 +78,7 @@ pub(super) fn describe(
         max_length,
         has_longer_tasks: max_length > for_rows,
         validation: Validation {
-            row_tokens: stats.tokens as f64 / stats.rows.max(1) as f64,
+            row_tokens: stats.row_tokens().unwrap_or_default(),
             answer_tokens: stats.supervised as f64 / stats.rows.max(1) as f64,
             ..Validation::default()
         },

@@ -1,3 +1,4 @@
+mod idle_gpus;
 mod placement;
 mod questions;
 mod roles;

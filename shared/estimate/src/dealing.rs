@@ -1,30 +1,31 @@
-//! Division of a round's rows among GPUs of unequal speed.
+//! Division of a step's rows among GPUs of unequal speed. A training with `use_idle_gpus` deals by measured
+//! times, and a prediction by assumed ones.
 
 /// Least share of the lead's own time that workers must save.
-const SAVING_MIN: f64 = 0.05;
-/// Steps with workers after which the lead times one alone again.
-const DIVIDED_STEPS_MAX: u32 = 100;
+pub const SAVING_MIN: f64 = 0.05;
 
 /// Expected times of one GPU in a round, in seconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Speed {
-    pub(super) per_token: f64,
+pub struct Speed {
+    /// Time of the passes for a token.
+    pub per_token: f64,
     /// Time for which the lead waits beside the passes: for the weights to arrive, and the sum to return.
-    pub(super) transfers: f64,
+    pub transfers: f64,
 }
 
 /// A division of pieces.
 #[derive(Debug, PartialEq)]
-pub(super) struct Deal {
+pub struct Deal {
     /// For each piece, the index of its worker; `None` for the lead.
-    pub(super) owners: Vec<Option<usize>>,
+    pub owners: Vec<Option<usize>>,
     /// Expected time until all have ended, in seconds.
-    pub(super) seconds: f64,
+    pub seconds: f64,
 }
 
 /// Gives each piece, the largest first, to the GPU that would end it first. `tokens` are their sizes.
 /// Returns `None` unless that saves time, if the lead also needs `overhead` seconds for the exchange.
-pub(super) fn deal(
+#[must_use]
+pub fn deal(
     tokens: &[usize],
     lead_per_token: f64,
     workers: &[Speed],
@@ -47,53 +48,37 @@ pub(super) fn deal(
     (seconds < (1.0 - SAVING_MIN) * alone).then_some(Deal { owners, seconds })
 }
 
-/// Mean of measurements in which the latest count most.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Average(Option<f64>);
-
-impl Average {
-    pub(super) fn add(&mut self, value: f64) {
-        self.0 = Some(self.0.map_or(value, |mean| mean.midpoint(value)));
-    }
-
-    pub(super) fn get(self) -> Option<f64> {
-        self.0
-    }
+/// Predicted effect of workers on a step.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Division {
+    /// GPUs that get rows, with that of the lead.
+    pub gpus: usize,
+    /// Time of the lead alone, over that with them.
+    pub speedup: f64,
 }
 
-/// The lead's pace in steps that it computes alone. That on its share would not do: if a pass takes a second
-/// whatever its rows, half of the rows take a second too, and a step of 1.5 s would seem to gain.
-#[derive(Debug, Default)]
-pub(super) struct Baseline {
-    per_token: Average,
-    steps: u32,
-    divided_since: u32,
-    /// Whether the last step had workers and saved no time.
-    is_in_doubt: bool,
+/// Seconds that the adapter of a step needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Exchange {
+    /// To cross a link once.
+    pub link: f64,
+    /// To be turned from tensors into the bytes of a link, or back.
+    pub conversion: f64,
 }
 
-impl Baseline {
-    /// Returns whether the lead is to compute the next step alone. The first one includes the warm-up.
-    pub(super) fn is_due(&self) -> bool {
-        self.steps < 2 || self.is_in_doubt || self.divided_since >= DIVIDED_STEPS_MAX
-    }
-
-    pub(super) fn count_alone(&mut self, per_token: f64) {
-        if self.steps == 1 {
-            self.per_token = Average::default();
-        }
-        self.per_token.add(per_token);
-        (self.steps, self.divided_since, self.is_in_doubt) =
-            (self.steps.saturating_add(1), 0, false);
-    }
-
-    /// Notes a step with workers. Returns how many times as fast it was, and whether that is a gain.
-    pub(super) fn count_divided(&mut self, per_token: f64) -> (f64, bool) {
-        let speedup = self.per_token.get().map_or(1.0, |alone| alone / per_token);
-        self.divided_since += 1;
-        self.is_in_doubt = speedup * (1.0 - SAVING_MIN) <= 1.0;
-        (speedup, !self.is_in_doubt)
-    }
+/// Predicts a step whose pieces have these `tokens`. The GPUs need `per_token` seconds, and the first is the lead.
+///
+/// The weights and the sum each cross the links once. Both ends convert both, and the lead computes nothing meanwhile.
+#[must_use]
+pub fn predict(tokens: &[usize], per_token: &[f64], exchange: Exchange) -> Division {
+    let with_workers = per_token.split_first().and_then(|(lead, workers)| {
+        let transfers = 2.0 * (exchange.link + exchange.conversion);
+        let workers = Vec::from_iter(workers.iter().map(|it| Speed { per_token: *it, transfers }));
+        let Deal { owners, seconds } = deal(tokens, *lead, &workers, 2.0 * exchange.conversion)?;
+        let gpus = 1 + (0..workers.len()).filter(|at| owners.contains(&Some(*at))).count();
+        Some(Division { gpus, speedup: tokens.iter().sum::<usize>() as f64 * lead / seconds })
+    });
+    with_workers.unwrap_or(Division { gpus: 1, speedup: 1.0 })
 }
 
 #[cfg(test)]
@@ -127,18 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn a_gain_is_measured_against_warm_steps_of_the_lead_alone() {
-        let mut baseline = Baseline::default();
-        for seconds in [9.0, 1.0] {
-            assert!(baseline.is_due());
-            baseline.count_alone(seconds);
-        }
-        assert_eq!((baseline.count_divided(0.5), baseline.is_due()), ((2.0, true), false));
-        assert_eq!((baseline.count_divided(1.25), baseline.is_due()), ((0.8, false), true));
-        baseline.count_alone(1.0);
-        let steps =
-            std::iter::from_fn(|| (!baseline.is_due()).then(|| baseline.count_divided(0.5)));
-        assert_eq!(steps.count(), 100);
+    fn a_prediction_counts_both_transfers_and_all_conversions() {
+        let on = |per_token: &[f64], link, conversion| {
+            let Division { gpus, speedup } =
+                predict(&[1; 16], per_token, Exchange { link, conversion });
+            (gpus, 16.0 / speedup)
+        };
+        assert_eq!(on(&[1.0; 4], 0.0, 0.0), (4, 4.0));
+        assert_eq!(on(&[1.0, 1.0, 20.0], 4.0, 0.0), (2, 12.0));
+        assert_eq!(on(&[1.0, 1.0], 1.0, 1.0), (2, 12.0));
+        assert_eq!(on(&[1.0; 5], 8.0, 0.0), (1, 16.0));
+        assert_eq!(on(&[1.0], 0.0, 0.0), (1, 16.0));
     }
 
     #[test]

@@ -1,0 +1,105 @@
+//! `use_idle_gpus` and the size of a sweep, on real sizes.
+
+use fleetune_scheduler::placement::idle_gpus::ExpectedGain;
+use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::{LinkServer, Requirements, WorkerLinks};
+
+use super::*;
+use crate::commands::check::estimate::known_gpu;
+
+/// Returns machines with an RTX 4000 Ada each, whose agents have `--share`.
+fn machines(count: u64) -> Vec<Offer> {
+    let offer = |number: u64| {
+        let agent = format!("agent-{number}").parse().unwrap();
+        let server = Some(LinkServer { address: format!("host-{number}:7071"), agent });
+        Offer {
+            host_id: Some(number),
+            worker_links: Some(WorkerLinks { process: number, server }),
+            ..Offer::of(known_gpu("RTX 4000 Ada").unwrap())
+        }
+    };
+    (0..count).map(offer).collect()
+}
+
+struct Outcome {
+    keys: RecipeKeys,
+    gain: Option<ExpectedGain>,
+    summary: String,
+}
+
+/// Returns what `init --sweep` writes for Qwen2.5-7B in 4 bits.
+fn with_sweep(offers: Vec<Offer>, tokens: u64, pairs: &[&str]) -> Outcome {
+    let mut draft = draft(&[&["load_in_4bit=true"], pairs].concat());
+    sweep::describe(&mut draft, 1.0, false, 1);
+    let target = Target::of_fleet(fleet_of(offers), &Requirements::default()).unwrap();
+    let fitted = run::describe(&mut draft, &qwen(), &target, &rows_of(tokens), 16).unwrap();
+    sweep::complete(&mut draft, false, fitted.gpus).unwrap();
+    let keys = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
+    Outcome { keys, gain: fitted.gain, summary: fitted.summary }
+}
+
+#[test]
+fn long_rows_get_all_idle_gpus_and_one_trial_continues() {
+    let Outcome { keys, gain, summary } = with_sweep(machines(5), 880, &[]);
+    let (gain, sweep) = (gain.unwrap(), keys.sweep.unwrap());
+    assert!(gain.gpus == 5 && (2.5..3.5).contains(&gain.speedup), "{gain:?}");
+    assert!(keys.use_idle_gpus == Some(true) && summary.contains("bits"), "{summary}");
+    assert_eq!((sweep.strategy, sweep.rungs), (Some(SweepStrategy::Asha), Some(vec![0.333])));
+    assert_eq!((sweep.max_trials, sweep.reduction_factor), (Some(5), Some(5)));
+}
+
+#[test]
+fn short_rows_get_a_whole_trial_for_each_gpu() {
+    for (gpus, trials) in [(1, 4), (6, 6), (9, 8)] {
+        let Outcome { keys, gain, .. } = with_sweep(machines(gpus), 64, &[]);
+        let sweep = keys.sweep.unwrap();
+        assert_eq!((keys.use_idle_gpus, gain.unwrap().gpus), (None, 1));
+        assert_eq!((sweep.strategy, sweep.max_trials), (Some(SweepStrategy::Random), Some(trials)));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn agents_without_a_server_gain_only_within_their_process() {
+    let gain = |process: fn(u64) -> u64| {
+        let alone = |mut offer: Offer| {
+            offer.host_id = offer.host_id.map(process);
+            offer.worker_links = offer.host_id.map(|process| WorkerLinks { process, server: None });
+            offer
+        };
+        with_sweep(machines(2).into_iter().map(alone).collect(), 128, &[]).gain.unwrap()
+    };
+    assert!(gain(|own| own).obstacle.unwrap().ends_with("needs --share"));
+    assert!(gain(|_| 0).is_worthwhile());
+    // Over the network, such a step is too short.
+    assert!(!with_sweep(machines(2), 128, &[]).gain.unwrap().is_worthwhile());
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_keys_of_the_user_have_the_last_word() {
+    for (pair, has_key) in [
+        ("use_idle_gpus=false", false),
+        ("sweep.strategy=random", true),
+        ("sweep.strategy=tpe", true),
+        ("sweep.parameters.weight_decay=[0, 0.1]", true),
+    ] {
+        let Outcome { keys, .. } = with_sweep(machines(5), 880, &[pair]);
+        assert_eq!(
+            (keys.use_idle_gpus, keys.sweep.unwrap().rungs),
+            (Some(has_key), None),
+            "{pair}"
+        );
+    }
+}
+
+#[test]
+fn full_fine_tuning_and_reinforcement_learning_have_no_workers() {
+    let with_workers = |keys: &str| {
+        let text = format!("model_name_or_path: m\ndataset_name: d\n{keys}");
+        Recipe::read(&text).unwrap().with_workers().is_some()
+    };
+    let others = ["use_peft: false", "task: grpo\nrewards: [exact_match]", "task: generate"];
+    assert_eq!(others.map(with_workers), [false; 3]);
+    assert_eq!(["", "task: kto"].map(with_workers), [true; 2]);
+}

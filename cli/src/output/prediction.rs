@@ -1,0 +1,104 @@
+//! What a fleet's speeds say of work that is not submitted yet: its durations, and the gain of `use_idle_gpus`.
+
+use fleetune_scheduler::placement::idle_gpus::ExpectedGain;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::durations::Durations;
+use super::text::sanitize_line;
+use super::{Section, to_json};
+
+/// The default is that without a fleet.
+#[derive(Debug, Default)]
+pub(crate) struct Prediction {
+    pub(crate) durations: Durations,
+    /// With the names of their stages, which are empty for a job or a sweep.
+    pub(crate) gains: Vec<(String, ExpectedGain)>,
+}
+
+impl Prediction {
+    /// Returns the paragraph about it, if there is anything to say.
+    pub(crate) fn text(&self) -> Option<String> {
+        self.after(self.durations.text_under("duration"))
+    }
+
+    /// Returns that paragraph for a sweep, where it follows lines about single trials.
+    pub(crate) fn text_of_sweep(&self) -> Option<String> {
+        self.after(self.durations.text_under("duration of the whole sweep"))
+    }
+
+    /// Returns the paragraph with an empty line after it, or nothing.
+    pub(crate) fn paragraph(&self) -> String {
+        self.text().map_or_else(String::new, |text| text + "\n\n")
+    }
+
+    fn after(&self, durations: Option<String>) -> Option<String> {
+        let shown = self.gains.iter().filter(|(_, it)| it.is_asked || it.is_worthwhile());
+        let gains = shown.map(|(stage, gain)| match stage.as_str() {
+            "" => gain_text(gain),
+            _ => format!("stage `{}`: {}", sanitize_line(stage), gain_text(gain)),
+        });
+        let lines = Vec::from_iter(durations.into_iter().chain(gains));
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
+    /// Returns the gain of a job, or that of a sweep's first trial.
+    pub(crate) fn gain_json(&self) -> Value {
+        to_json(&self.gains.first().map(|(_, gain)| GainJson {
+            gpus: gain.gpus,
+            speedup: gain.speedup,
+            assumes_max_length: gain.assumes_length,
+            note: gain.obstacle.as_deref(),
+        }))
+    }
+}
+
+/// Describes a gain in one line.
+pub(crate) fn gain_text(gain: &ExpectedGain) -> String {
+    let ExpectedGain { gpus, speedup, obstacle, is_asked, assumes_length } = gain;
+    if let Some(why) = obstacle {
+        return format!("`use_idle_gpus` is predicted to gain nothing: {}", sanitize_line(why));
+    }
+    let key = if *is_asked { "`use_idle_gpus`" } else { "`--set use_idle_gpus=true`" };
+    let rows = if *assumes_length { ", if rows have max_length tokens" } else { "" };
+    format!(
+        "{key} is predicted to make a step {speedup:.1} times as fast on {gpus} idle GPUs as on one{rows}"
+    )
+}
+
+pub(crate) const GAIN: Section = Section::of::<GainJson<'_>>("### Gain of idle GPUs");
+
+/// `idle_gpus` predicts [a training on several GPUs](job-rules.md#predicted-gain), also if the recipe
+/// lacks `use_idle_gpus`. It is `null` if no fleet was asked, or if the job cannot have that key.
+#[derive(Serialize, JsonSchema)]
+struct GainJson<'a> {
+    /// `gpus`, `speedup`: The GPUs that would get rows, and how many times as fast as on one a step
+    /// would be.
+    gpus: usize,
+    speedup: f64,
+    /// Whether the data was not read, so that rows count as `max_length` tokens.
+    assumes_max_length: bool,
+    /// Why `gpus` is 1.
+    note: Option<&'a str>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(stage: &str, speedup: f64, is_asked: bool) -> Option<String> {
+        let (gpus, obstacle) = if speedup > 1.0 { (3, None) } else { (1, Some("why".into())) };
+        let gain = ExpectedGain { gpus, speedup, obstacle, is_asked, assumes_length: false };
+        Prediction { gains: vec![(stage.into(), gain)], ..Prediction::default() }.text()
+    }
+
+    #[test]
+    fn a_recipe_without_the_key_hears_only_of_a_large_gain() {
+        assert_eq!([1.0, 1.2].map(|speedup| text("", speedup, false)), [None, None]);
+        assert!(text("", 2.0, false).unwrap().starts_with("`--set use_idle_gpus=true` is"));
+        assert!(text("", 1.0, true).unwrap().ends_with("gain nothing: why"));
+        let of_stage = text("sft", 1.2, true).unwrap();
+        assert!(of_stage.starts_with("stage `sft`: `use_idle") && of_stage.contains("1.2 times"));
+    }
+}
