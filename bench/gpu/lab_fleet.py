@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from gpus import CONTEXT_BYTES_PER_THREAD, RTX_3080, RTX_4000_ADA, Gpu
 from lab_desktops import on_desktop
 from lab_tasks import GRPO_RECIPE, Inputs
-from program import Json, Program, ProgramError
+from program import Json, Program, ProgramError, free_port
 
 # Only catches a hang.
 WAIT_SECONDS = 1800
@@ -35,6 +35,8 @@ class Card(NamedTuple):
 SMALL = Card(RTX_3080, "NVIDIA GeForce RTX 3080", 10240 << 20, (8, 6))
 LARGE = Card(RTX_4000_ADA, "NVIDIA RTX 4000 Ada Generation", 20475 << 20, (8, 9))
 CARDS = [LARGE, SMALL, SMALL, SMALL] * 2
+# Three RTX 3080s and two Adas, and the memory of their machines.
+POOL, POOL_GB = CARDS[:5], 64
 
 
 class Host(NamedTuple):
@@ -83,6 +85,7 @@ def wait_until(what: str, holds: Callable[[], bool], pause_seconds: float) -> No
 class Fleet:
     program: Program
     processes: dict[Path, subprocess.Popen[bytes]]
+    cards: list[Card]
 
     def ask(self, *arguments: str | Path) -> Any:
         return json.loads(self.program.run(*arguments, "--output", "json"))
@@ -109,7 +112,7 @@ class Fleet:
     def fitting(self, path: Path, keys: Json) -> int:
         """Returns the number of cards that fit a recipe with these keys."""
         names = {gpu["name"] for gpu in self.ask("estimate", path, *as_flags(keys))["fleet"]["gpus"] if gpu["fits"]}
-        return sum(card.name in names for card in CARDS)
+        return sum(card.name in names for card in self.cards)
 
     def place(self, inputs: Inputs, keys: Json) -> Placement:
         """Writes the task's recipe and starts its sweep, which is cancelled once the agents have written their orders."""
@@ -122,16 +125,17 @@ class Fleet:
         hosts = {card.gpu.name: Host.of(estimate, card) for card in (SMALL, LARGE)}
         whole = one_row | {"per_device_eval_batch_size": 1, "max_length": max(task.row_lengths())}
         holds_rows = task.is_grpo or any(self.fitting(path, whole | key) for key in HOST_KEYS)
-        wait_until("idle agents", lambda: self.is_idle_with(len(CARDS)), 1)
+        wait_until("idle agents", lambda: self.is_idle_with(len(self.cards)), 1)
         name = self.ask("sweep", path, "--set", f"model_name_or_path={inputs.outline}", "--skip-check")["sweep"]
         orders: dict[int, Json] = {}
 
         def has_orders(count: int) -> bool:
-            for card in set(range(len(CARDS))) - orders.keys():
+            for card in set(range(len(self.cards))) - orders.keys():
                 # A file may be half written, or just removed.
                 with suppress(OSError, ValueError):
                     for file in self.agent_folder(card).glob("*/*/order.json"):
-                        orders[card] = json.loads(file.read_text())
+                        if (order := json.loads(file.read_text())).get("role") != "worker":
+                            orders[card] = order
             return len(orders) >= count
 
         wait_until("a first order", lambda: has_orders(1), 0.02)
@@ -153,9 +157,10 @@ def write_nvml_answers(path: Path) -> None:
 
 
 @contextmanager
-def started(program: Program, nvml: Path, desktop_gb: int | None) -> Iterator[Fleet]:
+def started(program: Program, nvml: Path, desktop_gb: int | None, is_pooled: bool) -> Iterator[Fleet]:
     """Yields the fleet once all agents have joined. `program` has the mock driver that computes."""
-    home, fleet = program.home, Fleet(program, {})
+    home, fleet = program.home, Fleet(program, {}, POOL if is_pooled else CARDS)
+    desktop_gb = POOL_GB if is_pooled else desktop_gb
     write_nvml_answers(home / "nvml.json")
     agent = program.using(FLEETUNE_NVML=nvml, FLEETUNE_STUB_NVML=home / "nvml.json", FLEETUNE_STAND_IN_GPUS=",".join(card.name for card in CARDS))
     if desktop_gb is None:
@@ -172,10 +177,11 @@ def started(program: Program, nvml: Path, desktop_gb: int | None) -> Iterator[Fl
 
         address = program.environment["FLEETUNE_COORDINATOR"].removeprefix("http://")
         start("coordinator", program, "coordinator", "--listen", address, "--data-dir", home / "coordinator")
-        for index, card in enumerate(CARDS):
+        for index, card in enumerate(fleet.cards):
+            share = ["--share", f"127.0.0.1:{free_port()}"] if is_pooled else []
             machine = on_desktop(agent, desktop_gb, f"card-{index}")
             on_card = machine.using(FLEETUNE_STAND_IN_MEMORY=card.gpu.free_bytes, FLEETUNE_STAND_IN_CAPABILITY="{}.{}".format(*card.capability))
             start(f"agent-{index}", on_card, "agent", "--name", f"card-{index}", "--device", "cuda", "--gpu", str(index),
-                  "--data-dir", fleet.agent_folder(index))
-        wait_until("the agents", lambda: fleet.is_idle_with(len(CARDS)), 2)
+                  "--data-dir", fleet.agent_folder(index), *share)
+        wait_until("the agents", lambda: fleet.is_idle_with(len(fleet.cards)), 2)
         yield fleet

@@ -120,7 +120,7 @@ def local_order(order: Json, inputs: Inputs, home: Path) -> Json:
     hashes = {str(inputs.quantised / Path(path).name): value for path, value in order["hashes"].items()}
     data = work["data"] | {"sets": [[str(inputs.data)]], "cache": str(home / "cache")}
     work = work | {"model": str(inputs.quantised), "data": data, "out": str(home / "out"), "pause_at": inputs.task.pause_at}
-    return order | {"agent_pid": os.getpid(), "folders": None, "inputs": None, "hashes": hashes, "work": work}
+    return order | {"agent_pid": os.getpid(), "folders": None, "inputs": None, "role": None, "hashes": hashes, "work": work}
 
 
 def run_trainer(program: Program, order: Json) -> list[Json]:

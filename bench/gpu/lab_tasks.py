@@ -36,7 +36,7 @@ TEMPLATE_TOKENS = 8
 # Tokens at each tenth of 999 rows of Alpaca, at 4.7 characters a token. The last but one is at 95 %.
 QUESTION_TOKENS = [3, 9, 10, 11, 13, 14, 16, 19, 23, 29, 40, 170]
 ANSWER_TOKENS = [1, 9, 16, 31, 56, 99, 148, 227, 295, 368, 416, 600]
-# The RL guide's cli/assets/example/json.yaml in 4 bits, with the default length of completions, one epoch and the sweep of `init`.
+# The RL guide's cli/assets/example/json.yaml in 4 bits, with the default length of completions, one epoch and the sweep of `init` for eight cards.
 # Its own reward would score all random completions alike.
 GRPO_RECIPE: Json = {
     "task": "grpo", "rewards": [{"expression": "completion_ids | sum"}], "num_generations": 8, "per_device_train_batch_size": 32,
@@ -91,6 +91,10 @@ def prompted(draws: random.Random) -> Json:
     return {"prompt": [{"role": "user", "content": text(draws, draws.randint(10, 50))}], "answer": like_alpaca(draws, ANSWER_TOKENS)}
 
 
+def text_of(cell: str | list[Json]) -> str:
+    return cell if isinstance(cell, str) else cell[0]["content"]
+
+
 @dataclass(frozen=True)
 class Task:
     # Names the files of the rows, and seeds them without an ending such as `-awq`.
@@ -109,9 +113,13 @@ class Task:
     desktop_gb: int | None = None
     # Whether the user adds `int8_matmul: true` to the recipe of `init`.
     has_int8: bool = False
+    # Whether it runs on five cards whose agents have `--share`, and not on all eight.
+    is_pooled: bool = False
 
     @property
     def title(self) -> str:
+        if self.is_pooled:
+            return f"{self.name}, five cards"
         return f"{self.name}, {self.desktop_gb} GB" if self.desktop_gb else self.name
 
     @property
@@ -138,8 +146,8 @@ class Task:
         return [self.row(draws) for _ in range(self.row_count + self.test_count)]
 
     def row_lengths(self) -> list[int]:
-        """Returns the tokens of the sweep's rows, if their columns are the texts of one question and its answer."""
-        return [sum(len(str(cell).split()) for cell in row.values()) + TEMPLATE_TOKENS for row in self.rows()[: self.row_count]]
+        """Returns the tokens of the sweep's rows. A pair's prompt counts once."""
+        return [sum(len(text_of(cell).split()) for cell in row.values()) + TEMPLATE_TOKENS for row in self.rows()[: self.row_count]]
 
     def rows_shortened(self, recipe: Json) -> int:
         """Returns the number of rows whose prompts a recipe shortens. A trainer counts none of them as cut."""
@@ -160,14 +168,18 @@ LARGE_TASKS = [
     Task("long-rows", long_summarised, "summary", row_count=40, pause_at=0.05),
     Task("grpo", prompted, "answer", pause_at=0.011, is_grpo=True),
 ]
-TASKS = [
+PLAIN_TASKS = [
     Task("labels", labelled, "label"),
     Task("short-answers", answered, "answer"),
     Task("summaries", summarised, "summary"),
     Task("pairs", compared, None),
+]
+TASKS = [
+    *PLAIN_TASKS,
     Task("labels-awq", labelled, "label", model="llama-8b-awq"),
     Task("summaries-int8", summarised, "summary", has_int8=True),
     *(replace(task, desktop_gb=gb) for task in LARGE_TASKS for gb in DESKTOPS_GB),
+    *(replace(task, is_pooled=True) for task in PLAIN_TASKS),
 ]
 
 

@@ -5,7 +5,7 @@ import math
 import subprocess
 import tempfile
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from lab_fleet import CARDS, Host
 from lab_runs import TrialRun
@@ -123,20 +123,31 @@ def arrivals(measured: Measured, in_turn: bool) -> list[float]:
     return [(place + 1 if in_turn else count) * download + quantising for place in range(count)]
 
 
-def simulate(simulator: list[str], measured: Measured, ready: list[float], rounds: int = 1) -> Outcome:
-    """Runs the sweep on cards that have the base at these times. The winner's test follows on the card that ends last."""
+def ask(simulator: list[str], part: str, question: Json) -> Any:
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "question.json")
+        path.write_text(json.dumps(question))
+        return json.loads(subprocess.check_output([*simulator, part, path]))
+
+
+def simulate(simulator: list[str], measured: Measured, ready: list[float], rounds: int = 1, winners: list[tuple[int, Trial]] | None = None) -> Outcome:
+    """Runs the sweep on cards that have the base at these times. The winner's test follows on the card that ends last.
+
+    If only one trial continues, `winners` has for each card the step from which it does, and its times there with workers.
+    Its uses count as if it had none.
+    """
     sweep = measured.recipe["sweep"]
-    if sweep.get("strategy") != "random":
-        raise BenchmarkError(f"expected a random search, whose trials all run to their end; found {sweep}")
+    if sweep.get("strategy") != ("asha" if winners else "random"):
+        raise BenchmarkError(f"expected a random search, or one whose winner gets workers; found {sweep}")
+    strategy = ", ".join([sweep["strategy"], *(f"{key}: {sweep[key]}" for key in ("rungs", "reduction_factor") if key in sweep)])
     trials = [(trial_on(measured, card, False, rounds), trial_on(measured, card, True, rounds)) for card in measured.cards]
-    cards = [
+    cards: list[Json] = [
         {"vram_bytes": CARDS[card].total_bytes, "ready_ms": math.ceil(1e3 * at), "first": first.as_json(), "later": later.as_json()}
         for card, at, (first, later) in zip(measured.cards, ready, trials, strict=True)
     ]
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "sweep.json")
-        path.write_text(json.dumps({"trials": sweep["max_trials"], "cards": cards}))
-        attempts = json.loads(subprocess.check_output([*simulator, "timed", path]))
+    for card, (step, winner) in zip(cards, winners or [], strict=False):
+        card["with_workers"] = [step, winner.as_json()]
+    attempts = ask(simulator, "timed", {"trials": sweep["max_trials"], "strategy": strategy, "cards": cards})
     uses: dict[str, float] = dict.fromkeys(USES, 0)
     for attempt in attempts:
         trial = trials[attempt["card"]][attempt["is_later"]]
