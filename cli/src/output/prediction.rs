@@ -34,11 +34,8 @@ impl Prediction {
     }
 
     fn after(&self, durations: Option<String>) -> Option<String> {
-        let shown = self.gains.iter().filter(|(_, it)| it.is_asked || it.is_worthwhile());
-        let gains = shown.map(|(stage, gain)| match stage.as_str() {
-            "" => gain_text(gain),
-            _ => format!("stage `{}`: {}", sanitize_line(stage), gain_text(gain)),
-        });
+        let shown = self.gains.iter().filter(|(_, it)| it.asked.unwrap_or(it.is_worthwhile()));
+        let gains = shown.map(|(stage, gain)| gain_text(&sanitize_line(stage), gain));
         let lines = Vec::from_iter(durations.into_iter().chain(gains));
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
@@ -54,13 +51,18 @@ impl Prediction {
     }
 }
 
-/// Describes a gain in one line.
-pub(crate) fn gain_text(gain: &ExpectedGain) -> String {
-    let ExpectedGain { gpus, speedup, obstacle, is_asked, assumes_length } = gain;
+/// Describes a gain in one line. Only a pipeline has a `stage`.
+pub(crate) fn gain_text(stage: &str, gain: &ExpectedGain) -> String {
+    let ExpectedGain { gpus, speedup, obstacle, asked, assumes_length } = gain;
+    let key = match (stage, asked) {
+        ("", Some(true)) => "`use_idle_gpus`".into(),
+        ("", _) => "`--set use_idle_gpus=true`".into(),
+        (_, Some(true)) => format!("`use_idle_gpus` of stage `{stage}`"),
+        _ => format!("`--set {stage}:use_idle_gpus=true`"),
+    };
     if let Some(why) = obstacle {
-        return format!("`use_idle_gpus` is predicted to gain nothing: {}", sanitize_line(why));
+        return format!("{key} is predicted to gain nothing: {}", sanitize_line(why));
     }
-    let key = if *is_asked { "`use_idle_gpus`" } else { "`--set use_idle_gpus=true`" };
     let rows = if *assumes_length { ", if rows have max_length tokens" } else { "" };
     format!(
         "{key} is predicted to make a step {speedup:.1} times as fast on {gpus} idle GPUs as on one{rows}"
@@ -87,18 +89,18 @@ struct GainJson<'a> {
 mod tests {
     use super::*;
 
-    fn text(stage: &str, speedup: f64, is_asked: bool) -> Option<String> {
+    fn text(stage: &str, speedup: f64, asked: Option<bool>) -> Option<String> {
         let (gpus, obstacle) = if speedup > 1.0 { (3, None) } else { (1, Some("why".into())) };
-        let gain = ExpectedGain { gpus, speedup, obstacle, is_asked, assumes_length: false };
+        let gain = ExpectedGain { gpus, speedup, obstacle, asked, assumes_length: false };
         Prediction { gains: vec![(stage.into(), gain)], ..Prediction::default() }.text()
     }
 
     #[test]
     fn a_recipe_without_the_key_hears_only_of_a_large_gain() {
-        assert_eq!([1.0, 1.2].map(|speedup| text("", speedup, false)), [None, None]);
-        assert!(text("", 2.0, false).unwrap().starts_with("`--set use_idle_gpus=true` is"));
-        assert!(text("", 1.0, true).unwrap().ends_with("gain nothing: why"));
-        let of_stage = text("sft", 1.2, true).unwrap();
-        assert!(of_stage.starts_with("stage `sft`: `use_idle") && of_stage.contains("1.2 times"));
+        assert_eq!([text("", 1.2, None), text("", 2.0, Some(false))], [None, None]);
+        assert!(text("", 2.0, None).unwrap().starts_with("`--set use_idle_gpus=true` is"));
+        assert!(text("sft", 2.0, None).unwrap().starts_with("`--set sft:use_idle_gpus=true` is"));
+        assert!(text("", 1.0, Some(true)).unwrap().ends_with("gain nothing: why"));
+        assert!(text("", 1.2, Some(true)).unwrap().contains("1.2 times"));
     }
 }

@@ -142,7 +142,7 @@ fn estimates() {
         gpus: 2,
         speedup: 1.5,
         obstacle: None,
-        is_asked: true,
+        asked: None,
         assumes_length: true,
     };
     let prediction = crate::output::Prediction { durations, gains: vec![(String::new(), gain)] };

@@ -1,8 +1,9 @@
 //! Keys of a recipe that give way to a change, because they would override or contradict it.
 
-use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use serde_json::{Map, Value};
+use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 /// Removes from `keys`, the changed form of `before`, what the changes displace. Returns those keys.
 /// A key that `is_searched` has got a list of values, and counts as set.
@@ -22,6 +23,7 @@ pub(super) fn remove(
     }
     rivals.retain(|key| !is_changed(key) && keys.shift_remove(*key).is_some());
     let mut removed: Vec<String> = rivals.into_iter().map(str::to_owned).collect();
+    removed.extend(remove_of_earlier_strategy(before, keys));
     // A mistake that the recipe had before is reported as such.
     let mistake = surplus(before.clone());
     let gives_way = |key: &String| {
@@ -34,6 +36,23 @@ pub(super) fn remove(
             _ => return removed,
         }
     }
+}
+
+/// Removes the unchanged keys of a sweep that only its earlier strategy takes. Returns them.
+fn remove_of_earlier_strategy(before: &RecipeKeys, keys: &mut Map<String, Value>) -> Vec<String> {
+    let (Some(earlier), Some(Value::Object(sweep))) = (&before.sweep, keys.get_mut("sweep")) else {
+        return Vec::new();
+    };
+    let strategy = sweep.get("strategy").and_then(|it| SweepStrategy::deserialize(it).ok());
+    let strategy = strategy.filter(|it| earlier.strategy != Some(*it));
+    let (values, mut removed) = (json!(earlier), Vec::new());
+    for (key, _) in strategy.into_iter().flat_map(|it| earlier.surplus_keys(it)) {
+        if sweep.get(key) == values.get(key) {
+            sweep.shift_remove(key);
+            removed.push(format!("sweep.{key}"));
+        }
+    }
+    removed
 }
 
 /// Returns the first key that validation expects to be absent.

@@ -71,7 +71,7 @@ pub(crate) struct Changes(Vec<Change>);
 pub(crate) struct Changed {
     pub(crate) file: RecipeKeys,
     /// Keys that the changes displaced.
-    left_out: Vec<String>,
+    pub(crate) left_out: Vec<String>,
     /// Notes on keys of other tools, and on an idle key.
     notes: Vec<String>,
 }

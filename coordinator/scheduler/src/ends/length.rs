@@ -12,8 +12,8 @@ type DataKey = (Vec<String>, String, Option<u64>, Option<usize>);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EpochRows {
     counted: BTreeMap<DataKey, f64>,
-    /// Mean tokens of a row.
-    tokens: BTreeMap<DataKey, f64>,
+    /// Mean tokens of a row, also by the limit of its length.
+    tokens: BTreeMap<(DataKey, usize), f64>,
     /// Rows to assume for other data.
     pub assumed: Option<u64>,
 }
@@ -28,13 +28,13 @@ impl EpochRows {
 
     /// Records the mean tokens of a recipe's rows.
     pub fn record_tokens(&mut self, recipe: &Recipe, tokens: f64) {
-        self.tokens.insert(data_key(recipe), tokens);
+        self.tokens.insert((data_key(recipe), recipe.data.max_length), tokens);
     }
 
     /// Returns the mean tokens of a recipe's rows, if they are known.
     #[must_use]
     pub fn tokens(&self, recipe: &Recipe) -> Option<f64> {
-        self.tokens.get(&data_key(recipe)).copied()
+        self.tokens.get(&(data_key(recipe), recipe.data.max_length)).copied()
     }
 
     /// Returns the steps of a recipe, if it names them or its rows are known.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::AgentName;
 
 use super::ExplainContext;
+use crate::placement::idle_gpus::hours::ProjectedHours;
 use crate::placement::idle_gpus::lead::{fits, may_grow, obstacle};
 use crate::placement::open_agents;
 use crate::placement::outlook::Outlook;
@@ -61,6 +62,9 @@ impl ExplainContext<'_> {
                 Some(obstacle) => obstacle.to_string(),
                 None if state.is_at_gpu_limit(&job.spec) => {
                     "its user is at the limit of GPUs".into()
+                }
+                None if !ProjectedHours::of(state, job, None, now_ms).allow_further_worker() => {
+                    "further GPUs could use up the job's limit of hours".into()
                 }
                 None => "it is about to join, or other work gets it".into(),
             };

@@ -17,14 +17,8 @@ pub(super) fn rungs_of(
     strategy: SweepStrategy,
 ) -> Result<(Vec<f64>, usize), SweepError> {
     let halves = matches!(strategy, SweepStrategy::Asha | SweepStrategy::Hyperband);
-    for (key, is_set) in [
-        ("reduction_factor", sweep.reduction_factor.is_some()),
-        ("min_resource", sweep.min_resource.is_some() && strategy != SweepStrategy::Pbt),
-    ] {
-        if is_set && !halves {
-            let expected = "it to be left out unless `strategy` is asha or hyperband";
-            return Err(SweepError::setting(key, "is set".into(), expected));
-        }
+    if let Some((key, expected)) = sweep.surplus_keys(strategy).next() {
+        return Err(SweepError::setting(key, "is set".into(), expected));
     }
     let (reduction, least) =
         (sweep.reduction_factor.unwrap_or(3), sweep.min_resource.unwrap_or(0.1));
@@ -37,10 +31,6 @@ pub(super) fn rungs_of(
         return Err(SweepError::setting("min_resource", format!("is {least}"), expected));
     }
     let rungs = match &sweep.rungs {
-        Some(_) if strategy != SweepStrategy::Asha => {
-            let expected = "it to be left out unless `strategy` is asha";
-            return Err(SweepError::setting("rungs", "is set".into(), expected));
-        }
         Some(_) if sweep.min_resource.is_some() => {
             let expected = "either it or `rungs`";
             return Err(SweepError::setting("min_resource", "is set".into(), expected));

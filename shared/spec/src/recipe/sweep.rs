@@ -91,6 +91,27 @@ pub struct SweepFile {
     pub parameters: BTreeMap<String, SweepValues>,
 }
 
+impl SweepFile {
+    /// Iterates over the keys that are set although a `strategy` does not take them, each with the value that a
+    /// message expects.
+    pub fn surplus_keys(
+        &self,
+        strategy: SweepStrategy,
+    ) -> impl Iterator<Item = (&'static str, &'static str)> {
+        use SweepStrategy::{Asha, Hyperband, Pbt};
+        let halves = "it to be left out unless `strategy` is asha or hyperband";
+        let only_asha = "it to be left out unless `strategy` is asha";
+        [
+            ("reduction_factor", self.reduction_factor.is_some(), &[Asha, Hyperband][..], halves),
+            ("min_resource", self.min_resource.is_some(), &[Asha, Hyperband, Pbt], halves),
+            ("rungs", self.rungs.is_some(), &[Asha], only_asha),
+        ]
+        .into_iter()
+        .filter(move |(_, is_set, takers, _)| *is_set && !takers.contains(&strategy))
+        .map(|(key, .., expected)| (key, expected))
+    }
+}
+
 /// Search strategy of a sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -78,6 +78,13 @@ pub(super) struct Fitted {
     pub(super) gain: Option<ExpectedGain>,
 }
 
+impl Fitted {
+    /// Returns whether `use_idle_gpus` is worthwhile.
+    pub(super) fn would_gain(&self) -> bool {
+        self.gain.as_ref().is_some_and(ExpectedGain::is_worthwhile)
+    }
+}
+
 /// Keys that a candidate differs in.
 #[derive(Clone, Copy)]
 struct Shape {

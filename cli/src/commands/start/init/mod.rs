@@ -128,7 +128,7 @@ pub(crate) struct Init {
     /// Add a sweep of four to eight trials, spread evenly over a range of learning rates
     ///
     /// There is one trial for each GPU that fits the recipe. The trials are stratified, and range
-    /// from a tenth of the recipe's learning rate to ten times it. If the recipe has
+    /// from a tenth of the recipe's learning rate to ten times it. If the recipe gains by
     /// `use_idle_gpus`, only the best trial continues after a third of the steps.
     #[arg(long)]
     sweep: bool,
@@ -241,7 +241,7 @@ impl Init {
         }
         fitted.wait.iter().chain(&fitted.int8).for_each(|note| output.note(note));
         let pruning =
-            if self.sweep { sweep::complete(&mut draft, self.grow, fitted.gpus)? } else { None };
+            if self.sweep { sweep::complete(&mut draft, self.grow, &fitted)? } else { None };
         disk.file = draft.written()?;
         rows::confirm(&draft, &disk, &mut rows, tools, output)?;
         tasks::check(&disk, &mut tasks::preflight_with(tools))?;
@@ -331,7 +331,7 @@ impl Init {
         }
         draft.put("check_result", true, "compare the result and its answers with the base");
         if self.sweep {
-            sweep::describe(&mut draft, 1.0, self.grow, 1);
+            sweep::describe(&mut draft, 1.0, self.grow);
         }
         online::begin(&mut draft)?;
         if !self.score.is_empty() {

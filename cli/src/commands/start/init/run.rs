@@ -1,6 +1,5 @@
 //! Keys that depend on the GPUs: those of memory, and then those of the schedule.
 
-use fleetune_scheduler::placement::idle_gpus::ExpectedGain;
 use fleetune_shared::ModelSpec;
 
 use super::draft::Draft;
@@ -23,19 +22,18 @@ pub(super) fn describe(
     rows_per_step: u64,
 ) -> Result<Fitted, Failure> {
     let fit = |draft: &mut Draft| with_schedule(draft, model, target, rows, rows_per_step);
-    let gains = |it: &Fitted| it.gain.as_ref().is_some_and(ExpectedGain::is_worthwhile);
     let mut with_key = draft.clone();
     let mut fitted = fit(draft)?;
-    if gains(&fitted) && !draft.is_given(&[IDLE_GPUS]) {
+    if fitted.would_gain() && !draft.is_given(&[IDLE_GPUS]) {
         with_key.put(IDLE_GPUS, true, "idle GPUs join; remove it to repeat runs bit for bit");
         let refitted = fit(&mut with_key)?;
         let has_same_rows = with_key.recipe()?.data.max_length == draft.recipe()?.data.max_length;
-        if gains(&refitted) && refitted.gpus >= fitted.gpus && has_same_rows {
+        if refitted.would_gain() && refitted.gpus >= fitted.gpus && has_same_rows {
             (*draft, fitted) = (with_key, refitted);
         }
     }
-    if let Some(gain) = fitted.gain.as_ref().filter(|it| it.is_asked) {
-        fitted.summary += &format!("\n{}.", gain_text(gain));
+    if let Some(gain) = fitted.gain.as_ref().filter(|it| it.asked == Some(true)) {
+        fitted.summary += &format!("\n{}.", gain_text("", gain));
         if gain.gpus > 1 {
             fitted.summary += "\nThe bits of the result then depend on the GPUs that take part.";
         }

@@ -1,10 +1,11 @@
 //! The `sweep` section of `init --sweep`: a small search of the learning rate.
 
 use fleetune_scheduler::sweep::check::check;
-use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::recipe::SweepFile;
 use serde_json::{Value, json};
 
 use super::draft::Draft;
+use super::fit::Fitted;
 use crate::Failure;
 
 /// Factor between neighbouring rates of the grid.
@@ -13,49 +14,64 @@ const STEP: f64 = 3.0;
 /// 9e-4, where nearly all curves of tinker-cookbook's `sft_sweep.md` have their best rate.
 const MIDDLE: f64 = 1.5;
 /// Least and most draws from a range.
-const TRIALS_MIN: usize = 4;
-const TRIALS_MAX: usize = 8;
+const TRIALS_MIN: u64 = 4;
+const TRIALS_MAX: u64 = 8;
 /// Factor from the recipe's learning rate to each end of the range.
 const REACH: f64 = 10.0;
 /// Part of a run after which only the best trial continues: the first of the usual three epochs.
 const RUNG: f64 = 0.333;
 
-/// Adds a sweep whose trials all run to their end, around a learning rate: a grid if it `grows`, else a draw from
-/// a range for each of so many `gpus`.
-pub(super) fn describe(draft: &mut Draft, rate: f64, grows: bool, gpus: usize) {
+const ONE_CONTINUES: &str =
+    "After a third of the steps, only the best trial continues, on all idle GPUs.";
+
+/// Adds a sweep around a learning rate: a grid if it `grows`, else the most draws from a range.
+pub(super) fn describe(draft: &mut Draft, rate: f64, grows: bool) {
     if grows {
         describe_grid(draft, rate);
     } else {
-        draft.put("sweep", range(rate, gpus, false), "");
+        draft.put("sweep", range(rate, TRIALS_MAX), "");
     }
 }
 
-/// Replaces that sweep by the one for a fitted recipe. Losers stop early if their GPUs can join the winner;
-/// otherwise that would end the sweep no sooner. Returns a sentence that says so.
+/// Replaces that sweep by the one for a `fitted` recipe. Returns a sentence if only one trial runs to its end.
 pub(super) fn complete(
     draft: &mut Draft,
     grows: bool,
-    gpus: usize,
+    fitted: &Fitted,
 ) -> Result<Option<&'static str>, Failure> {
     let recipe = draft.recipe()?;
     let rate = recipe.schedule.learning_rate;
-    describe(draft, rate, grows, gpus);
+    describe(draft, rate, grows);
+    // A search of further keys needs all its trials.
+    if !grows && draft.written()?.sweep.is_some_and(|it| it.parameters.len() == 1) {
+        let sweep = range(rate, (fitted.gpus as u64).clamp(TRIALS_MIN, TRIALS_MAX));
+        draft.put("sweep", sweep.clone(), "");
+        // Unless the GPUs of the losers join the winner, stopping them ends the sweep no sooner.
+        if recipe.trains_with_workers()
+            && fitted.would_gain()
+            && let Some(pruned) = with_rung(draft, sweep)?
+        {
+            *draft = pruned;
+        }
+    }
     let keys = draft.written()?;
     check(&keys).map_err(|error| Failure::new("recipe", error.to_string()))?;
-    let is_own = keys
-        .sweep
-        .is_some_and(|it| it.strategy == Some(SweepStrategy::Random) && it.parameters.len() == 1);
-    if !is_own || !recipe.trains_with_workers() || gpus < 2 {
-        return Ok(None);
-    }
+    let has_one_winner = |it: &SweepFile| {
+        it.rungs.as_deref() == Some(&[RUNG]) && it.reduction_factor >= it.max_trials
+    };
+    Ok(keys.sweep.filter(has_one_winner).map(|_| ONE_CONTINUES))
+}
+
+/// Returns a draft whose `sweep` continues one trial after [`RUNG`]; `None` if the user's keys rule that out.
+fn with_rung(draft: &Draft, mut sweep: Value) -> Result<Option<Draft>, Failure> {
+    sweep["strategy"] = json!("asha");
+    sweep["rungs"] = json!([RUNG]);
+    sweep["reduction_factor"] = json!(draft.written()?.sweep.and_then(|it| it.max_trials));
     let mut pruned = draft.clone();
-    pruned.put("sweep", range(rate, gpus, true), "");
-    // The user's keys may rule it out, such as `sweep.strategy=random`.
-    if check(&pruned.written()?).is_err() {
-        return Ok(None);
-    }
-    *draft = pruned;
-    Ok(Some("After a third of the steps, only the best trial continues, on all idle GPUs."))
+    pruned.put("sweep", sweep, "");
+    let keys = pruned.written()?;
+    let has_rung = keys.sweep.as_ref().is_some_and(|it| it.rungs.is_some());
+    Ok((has_rung && check(&keys).is_ok()).then_some(pruned))
 }
 
 fn describe_grid(draft: &mut Draft, rate: f64) {
@@ -70,19 +86,12 @@ fn rounded(rate: f64) -> f64 {
     format!("{rate:.3e}").parse().unwrap_or(rate)
 }
 
-fn range(rate: f64, gpus: usize, stops_losers: bool) -> Value {
+fn range(rate: f64, trials: u64) -> Value {
     let [min, max] = [rate / REACH, rate * REACH].map(|it| (it * 1e12).round() / 1e12);
-    let trials = gpus.clamp(TRIALS_MIN, TRIALS_MAX);
-    let mut sweep = json!({
+    json!({
         "strategy": "random",
         "stratified": true,
         "max_trials": trials,
         "parameters": {"learning_rate": {"min": min, "max": max, "distribution": "log_uniform"}},
-    });
-    if stops_losers {
-        sweep["strategy"] = json!("asha");
-        sweep["rungs"] = json!([RUNG]);
-        sweep["reduction_factor"] = json!(trials);
-    }
-    sweep
+    })
 }

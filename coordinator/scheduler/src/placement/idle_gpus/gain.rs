@@ -32,8 +32,8 @@ pub struct ExpectedGain {
     pub speedup: f64,
     /// Why nothing is gained; `None` with several GPUs.
     pub obstacle: Option<String>,
-    /// Whether the recipe has the key.
-    pub is_asked: bool,
+    /// The recipe's value of the key.
+    pub asked: Option<bool>,
     /// Whether the rows were taken to have `max_length`, because they were not read.
     pub assumes_length: bool,
 }
@@ -55,7 +55,7 @@ pub fn expected_gain(
     recipe: &Recipe,
     row_tokens: Option<f64>,
 ) -> Option<ExpectedGain> {
-    let (is_asked, recipe) = (recipe.trains_with_workers(), recipe.with_workers()?);
+    let (asked, recipe) = (recipe.keys().use_idle_gpus, recipe.with_workers()?);
     let (state, (spec, request)) =
         (fleet.timed_state(), fleet.request(model, &recipe, ByteSize(0)));
     let job = state.unsubmitted_job(spec.clone(), 0);
@@ -65,7 +65,11 @@ pub fn expected_gain(
             .is_some_and(|it| state.int8_alone(&spec, &request, agent, &it).is_in_effect())
     };
     let mut fitting = Vec::from_iter(fleet.agents().into_iter().filter(|it| plan_on(it).is_some()));
-    fitting.sort_by_cached_key(|it| Reverse(state.speed_model().card_for(&job, it).rank()));
+    // Speeds that were never compared are equal, also those of a GPU and a CPU.
+    let rank = |it: &Agent| {
+        (it.family.device == Device::Cuda, state.speed_model().card_for(&job, it).rank())
+    };
+    fitting.sort_by_cached_key(|it| Reverse((rank(it), it.offer.gpu.vram_bytes_total)));
     let (lead, others) = fitting.split_first()?;
     let (mut trainers, mut left_out) = (vec![*lead], None);
     for agent in others {
@@ -93,7 +97,7 @@ pub fn expected_gain(
         _ => SHORT_STEPS.into(),
     });
     let assumes_length = row_tokens.is_none() && !is_packed;
-    Some(ExpectedGain { gpus, speedup, obstacle, is_asked, assumes_length })
+    Some(ExpectedGain { gpus, speedup, obstacle, asked, assumes_length })
 }
 
 /// A step of equal pieces.

@@ -4,12 +4,13 @@
 //! jobs, and makes the first of these changes that is due:
 //!
 //! 1. A worker that is in the way of other work ends: that of a generation after its present part, and that of
-//!    a training at once.
+//!    a training at once. So does one that could cost a training its limit of [`hours`].
 //! 2. An idle GPU joins a training. For a generation it gets parts that have no worker, or else the last parts
 //!    of the worker that would end last.
 //! 3. A worker ends if its job owes the GPU to another such job ([`sharing`]).
 
 mod gain;
+pub(crate) mod hours;
 pub(crate) mod lead;
 mod paces;
 mod sharing;
@@ -42,7 +43,7 @@ pub fn next_change(
     now_ms: u64,
 ) -> Option<(Command, WorkerChange)> {
     paces.observe(state, step_of, now_ms);
-    let jobs = Taker::all(state, step_of);
+    let jobs = Taker::all(state, step_of, now_ms);
     // A job that can start at once needs no worker's GPU, and its start causes another call.
     let is_start = |command: &Command| matches!(command, Command::Assign { .. });
     if jobs.is_empty() || assignments_now(state, liveness, now_ms).iter().any(is_start) {
@@ -57,6 +58,7 @@ pub fn next_change(
     let alone = |change| (Command::Clock { now_ms }, change);
     round
         .end_for_other_work()
+        .or_else(|| round.jobs.iter().find_map(|it| it.end_for_hours(state)))
         .map(alone)
         .or_else(|| round.further_worker())
         .or_else(|| round.end_for_other_workers().map(alone))

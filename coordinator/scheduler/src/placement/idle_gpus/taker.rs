@@ -1,5 +1,6 @@
 //! A generation or a training that takes idle GPUs, as the planner sees both.
 
+use super::hours::ProjectedHours;
 use super::lead;
 use super::paces::{Paces, StepOf};
 use super::split::Split;
@@ -9,7 +10,7 @@ use crate::state::{Agent, Command, Job, State};
 
 pub(super) enum Taker<'a> {
     Generation(Split<'a>),
-    Training(&'a Job),
+    Training(&'a Job, ProjectedHours),
 }
 
 /// A worker with the changes that end it. They are `None` if it ends by then anyway.
@@ -31,15 +32,18 @@ impl Holder<'_> {
 
 impl<'a> Taker<'a> {
     /// Returns the jobs that can have further workers, or have some.
-    pub(super) fn all(state: &'a State, step_of: StepOf<'_>) -> Vec<Self> {
+    pub(super) fn all(state: &'a State, step_of: StepOf<'_>, now_ms: u64) -> Vec<Self> {
         let splits = state.on_several_gpus().filter_map(|it| Split::of(state, it, step_of));
-        splits.map(Self::Generation).chain(state.leads().map(Self::Training)).collect()
+        let training = |job: &'a Job| {
+            Self::Training(job, ProjectedHours::of(state, job, step_of(job.id), now_ms))
+        };
+        splits.map(Self::Generation).chain(state.leads().map(training)).collect()
     }
 
     pub(super) fn job(&self) -> &'a Job {
         match self {
             Self::Generation(split) => split.job,
-            Self::Training(job) => job,
+            Self::Training(job, _) => job,
         }
     }
 
@@ -52,18 +56,31 @@ impl<'a> Taker<'a> {
                 at_once: it.shortened(Leave::AtOnce),
             })),
             // It has nothing to save, and its lead computes its rows of the present step.
-            Self::Training(job) => Vec::from_iter(state.workers_of(job.id).filter_map(|worker| {
-                let (agent, end) =
-                    (state.agent(worker.agent()?)?, WorkerChange::Leave { worker: worker.id });
-                Some(Holder { worker, agent, after_part: Some(end.clone()), at_once: Some(end) })
-            })),
+            Self::Training(job, _) => {
+                Vec::from_iter(state.workers_of(job.id).filter_map(|worker| {
+                    let (agent, end) =
+                        (state.agent(worker.agent()?)?, WorkerChange::Leave { worker: worker.id });
+                    Some(Holder {
+                        worker,
+                        agent,
+                        after_part: Some(end.clone()),
+                        at_once: Some(end),
+                    })
+                }))
+            }
         }
+    }
+
+    /// Returns the end of a worker, if the job needs the rest of its hours for its own GPU.
+    pub(super) fn end_for_hours(&self, state: &'a State) -> Option<WorkerChange> {
+        let is_short = matches!(self, Self::Training(_, hours) if !hours.allow_workers());
+        is_short.then(|| self.workers(state).first()?.end(Leave::AtOnce))?
     }
 
     pub(super) fn may_grow(&self, now_ms: u64) -> bool {
         match self {
             Self::Generation(split) => split.may_grow(now_ms),
-            Self::Training(job) => lead::may_grow(job),
+            Self::Training(job, hours) => lead::may_grow(job) && hours.allow_further_worker(),
         }
     }
 
@@ -77,7 +94,7 @@ impl<'a> Taker<'a> {
     ) -> Option<(Command, WorkerChange)> {
         match self {
             Self::Generation(split) => split.further_worker(state, idle, paces, now_ms),
-            Self::Training(job) => lead::further_worker(state, job, idle, now_ms),
+            Self::Training(job, _) => lead::further_worker(state, job, idle, now_ms),
         }
     }
 }

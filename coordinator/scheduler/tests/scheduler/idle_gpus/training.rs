@@ -125,12 +125,29 @@ fn workers_count_towards_the_limits_of_gpus_and_of_time() {
     );
     it.fleet.limit(
         Some("ann"),
-        Limits { gpus_max: Some(2), job_ms_max: Some(100_000), ..Limits::default() },
+        Limits { gpus_max: Some(2), job_ms_max: Some(85_000), ..Limits::default() },
     );
-    it.run(9);
+    it.run(2);
     assert!(it.fleet.job(id).stop.is_none());
-    it.run(3);
+    it.run(4);
     assert!(it.fleet.job(id).stop.is_some());
+}
+
+#[test]
+fn workers_leave_before_they_cost_a_job_its_limit_of_hours() {
+    // The job has used 80 s for two of its ten steps.
+    for (limit_s, workers) in [(1_000, 3), (470, 3), (420, 0)] {
+        let (mut it, id) = begun(4);
+        it.fleet.checkpoint(id, 2);
+        let limits = Limits { job_ms_max: Some(1_000 * limit_s), ..Limits::default() };
+        it.fleet.limit(Some("ann"), limits);
+        it.lead();
+        assert_eq!(it.workers(id).len(), workers, "{limit_s}");
+        assert_eq!(it.fleet.explain(id).summary.contains("limit of hours"), workers == 0);
+        it.fleet.checkpoint(id, 5);
+        it.lead();
+        assert_eq!(it.workers(id).len(), 3, "{limit_s}");
+    }
 }
 
 #[test]

@@ -30,10 +30,10 @@ struct Outcome {
 /// Returns what `init --sweep` writes for Qwen2.5-7B in 4 bits.
 fn with_sweep(offers: Vec<Offer>, tokens: u64, pairs: &[&str]) -> Outcome {
     let mut draft = draft(&[&["load_in_4bit=true"], pairs].concat());
-    sweep::describe(&mut draft, 1.0, false, 1);
+    sweep::describe(&mut draft, 1.0, false);
     let target = Target::of_fleet(fleet_of(offers), &Requirements::default()).unwrap();
     let fitted = run::describe(&mut draft, &qwen(), &target, &rows_of(tokens), 16).unwrap();
-    sweep::complete(&mut draft, false, fitted.gpus).unwrap();
+    sweep::complete(&mut draft, false, &fitted).unwrap();
     let keys = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
     Outcome { keys, gain: fitted.gain, summary: fitted.summary }
 }
@@ -91,6 +91,34 @@ fn the_keys_of_the_user_have_the_last_word() {
             "{pair}"
         );
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_search_follows_the_trials_and_seeds_of_the_user_and_the_gain() {
+    let sweep = |tokens, pair| {
+        let sweep = with_sweep(machines(5), tokens, &[pair]).keys.sweep.unwrap();
+        (sweep.max_trials.unwrap(), sweep.reduction_factor)
+    };
+    assert_eq!(sweep(880, "sweep.max_trials=8"), (8, Some(8)));
+    assert_eq!(sweep(880, "sweep.max_trials=1"), (1, None));
+    assert_eq!(sweep(880, "sweep.reduction_factor=2"), (5, Some(2)));
+    assert_eq!(sweep(880, "sweep.parameters.seed=[1, 2]"), (8, None));
+    assert_eq!(sweep(64, "use_idle_gpus=true"), (5, None));
+}
+
+#[test]
+fn another_strategy_displaces_the_keys_of_pruning() {
+    let text =
+        "sweep: {strategy: asha, rungs: [0.333], reduction_factor: 5, parameters: {r: [4, 8]}}";
+    let left_out = |pairs: &[&str]| {
+        let changes = Changes::parse(pairs.iter().copied()).unwrap();
+        changes.apply(&RecipeKeys::read(text).unwrap()).unwrap().left_out
+    };
+    assert_eq!(left_out(&["sweep.strategy=tpe"]), ["sweep.reduction_factor", "sweep.rungs"]);
+    assert_eq!(left_out(&["sweep.strategy=hyperband"]), ["sweep.rungs"]);
+    assert!(left_out(&["sweep.strategy=hyperband", "sweep.rungs=[0.5]"]).is_empty());
+    assert!(left_out(&["sweep.max_trials=3"]).is_empty());
 }
 
 #[test]
