@@ -48,6 +48,7 @@ fn a_fleet_changes_only_the_table_and_its_own_keys() {
         assert_eq!(both.quiet(), alone.quiet());
         let mut json = both.json();
         let fleet = json["fleet"].take();
+        assert_eq!(json["idle_gpus"].take()["gpus"] == 1, runtime == "fleetune");
         assert_eq!(json, alone.json());
         assert_eq!(fleet["device"], serde_json::json!(device));
         assert_eq!(fleet["gpus"][0]["name"], "A100 of the lab");

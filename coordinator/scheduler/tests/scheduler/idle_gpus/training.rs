@@ -190,9 +190,14 @@ fn a_worker_that_has_helped_for_long_clears_the_failures_on_its_agent() {
 }
 
 #[test]
-fn a_job_that_is_being_stopped_still_names_its_workers() {
-    let (mut it, id) = begun(2);
-    it.fleet.stop(id, None).reply.unwrap();
+fn a_job_that_is_being_preempted_still_names_its_workers() {
+    let mut it = pool([shared_gpu(20.0, "gpu0")]);
+    let id = start(&mut it, training(""));
+    it.fleet.join_with("gpu1", shared_gpu(10.0, "gpu1"), &[]);
+    it.lead();
+    it.fleet.submit(JobSpec { priority: 5, ..needs(18.0) });
+    it.lead();
+    assert!(it.fleet.job(id).lease().unwrap().preempted_by.is_some());
     let summary = it.fleet.explain(id).summary;
     assert!(summary.contains(", and also on `gpu"), "{summary}");
 }
