@@ -324,12 +324,12 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Encodes a job that has ended with a result or a checkpoint for its result file, which makes
-    /// them available even without the database.
-    pub(crate) fn result_record(&self, id: JobId) -> Option<Vec<u8>> {
-        let has_result =
-            |job: &&Job| job.keeps_checkpoint || matches!(job.phase, Phase::Succeeded { .. });
-        self.state(|state| serde_json::to_vec(state.job(id).filter(has_result)?).ok())
+    /// Writes the result file of a job that [has one](has_result_file).
+    pub(crate) fn write_result(&self, id: JobId) {
+        let record = |state: &State| {
+            serde_json::to_vec(state.job(id).filter(|job| has_result_file(job))?).ok()
+        };
+        self.journal.write_result(id, || self.state(record));
     }
 
     /// Writes missing result files: those of results from older versions, or from just before a
@@ -338,11 +338,15 @@ impl Coordinator {
         let kept = self.journal.jobs_with_result();
         let jobs: Vec<_> = self.state(|state| state.jobs().map(|job| job.id).collect());
         for job in jobs.into_iter().filter(|job| !kept.contains(job)) {
-            if let Some(record) = self.result_record(job) {
-                self.journal.write_result(job, &record);
-            }
+            self.write_result(job);
         }
     }
+}
+
+/// Returns whether a job has ended with a result or a checkpoint. Its result file makes them available even
+/// without the database.
+pub(crate) fn has_result_file(job: &Job) -> bool {
+    job.keeps_checkpoint || matches!(job.phase, Phase::Succeeded { .. })
 }
 
 /// Encodes an entry for the log.

@@ -10,7 +10,7 @@ use fleetune_scheduler::state::Effect;
 use fleetune_shared::NotifyTarget;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::{Coordinator, has_result_file};
 use crate::dispatch::Leader;
 use crate::raft::Event;
 use crate::recovery::Mark;
@@ -112,9 +112,9 @@ impl Replica {
                 for commit in self.coordinator.state(|state| repos::checkpoints(state, job)) {
                     self.coordinator.recent_checkpoints.note(commit);
                 }
-                if let Some(record) = self.coordinator.result_record(job) {
+                if self.coordinator.state(|state| state.job(job).is_some_and(has_result_file)) {
                     let coordinator = Arc::clone(&self.coordinator);
-                    spawn_blocking(move || coordinator.journal.write_result(job, &record));
+                    spawn_blocking(move || coordinator.write_result(job));
                 }
             }
             Effect::Replan | Effect::Start { .. } | Effect::Stop { .. } => {}

@@ -40,7 +40,9 @@ impl GpuUse {
         match (most > 1.0, is_running) {
             (false, _) => "1; no other has helped".into(),
             (true, true) => {
-                format!("{latest} now, up to {most}; so far {speedup:.2} times as fast as one")
+                format!(
+                    "{latest} in the last step, up to {most}; so far {speedup:.2} times as fast as one"
+                )
             }
             (true, false) => {
                 format!("up to {most}; the steps were {speedup:.2} times as fast as one")

@@ -102,6 +102,8 @@ pub(crate) struct Journal {
     open: Mutex<VecDeque<JobId>>,
     /// Progress of listed jobs that do not run. A new line removes the entry of its job.
     progress: Mutex<HashMap<JobId, Progress>>,
+    /// Held while a result file is written.
+    result_writer: Mutex<()>,
     /// `true` if the last line could not be written.
     loses_lines: AtomicBool,
     /// Reports the files that this member writes, except by [`Self::edit`].
@@ -116,6 +118,7 @@ impl Journal {
             log_files: Mutex::default(),
             open: Mutex::default(),
             progress: Mutex::default(),
+            result_writer: Mutex::default(),
             loses_lines: AtomicBool::new(false),
             written: Changes::default(),
         }

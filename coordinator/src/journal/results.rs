@@ -14,8 +14,10 @@ use super::{Journal, RESULT};
 
 impl Journal {
     /// Writes a finished job as JSON. From this file, its result can be found if the database is
-    /// lost.
-    pub(crate) fn write_result(&self, job: JobId, record: &[u8]) {
+    /// lost. Writers take turns, and each asks for the `record` in its turn, so the latest one stays.
+    pub(crate) fn write_result(&self, job: JobId, record: impl FnOnce() -> Option<Vec<u8>>) {
+        let _turn = self.result_writer.lock();
+        let Some(record) = record() else { return };
         let written = fs::create_dir_all(&self.folder)
             .and_then(|()| AtomicFile::new(&self.result_path(job)).write(record));
         if let Err(error) = written {

@@ -250,3 +250,23 @@ fn the_cause_of_a_servers_end_depends_on_no_text() {
     let idle = Ending::Idle(1);
     assert_eq!(serde_json::json!(ServerEnding::Other(idle)), serde_json::json!(idle));
 }
+
+#[test]
+fn of_several_writers_of_a_result_the_latest_record_stays() {
+    let folder = tempfile::tempdir().unwrap();
+    let journal = Journal::new(folder.path(), Limits::default());
+    let changes = Mutex::new(0);
+    let record = || {
+        let change = changes.lock().to_string();
+        std::thread::sleep(std::time::Duration::from_millis(u64::from(change == "1") * 50));
+        Some(change.into_bytes())
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            *changes.lock() += 1;
+            scope.spawn(|| journal.write_result(JOB, record));
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+    });
+    assert_eq!(fs::read_to_string(journal.result_path(JOB)).unwrap(), "4");
+}
