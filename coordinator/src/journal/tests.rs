@@ -9,6 +9,7 @@ use fleetune_scheduler::serving::Ending;
 use fleetune_scheduler::serving::ending::ServerEnding;
 use fleetune_shared::booking::BookingId;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, METRICS, OPEN_FILES_MAX, TimelineEntry};
@@ -268,5 +269,5 @@ fn of_several_writers_of_a_result_the_latest_record_stays() {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
     });
-    assert_eq!(fs::read_to_string(journal.result_path(JOB)).unwrap(), "4");
+    assert_eq!(std::fs::read_to_string(journal.result_path(JOB)).unwrap(), "4");
 }

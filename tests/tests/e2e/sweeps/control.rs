@@ -90,7 +90,7 @@ fn the_sweep_of_init_grows_past_its_edge() {
     // Scripts read these keys, change them and extend the sweep, so only --grow gives the grid.
     let recipe = &lab.json(&format!("{init} --out -"))["recipe"];
     assert!(recipe["sweep"]["max_trials"] == 4 && recipe["sweep_grow"].is_null(), "{recipe}");
-    assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 1e-2);
+    assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 3.162e-3);
     for (flags, rates) in
         [("--out -", [5e-4, 1.5e-3, 4.5e-3]), ("--set learning_rate=3e-4", [1e-4, 3e-4, 9e-4])]
     {

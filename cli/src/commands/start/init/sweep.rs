@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::draft::Draft;
 use super::fit::Fitted;
+use super::rows::Rows;
 use crate::Failure;
 
 /// Factor between neighbouring rates of the grid.
@@ -16,7 +17,8 @@ const MIDDLE: f64 = 1.5;
 /// Least and most draws from a range.
 const TRIALS_MIN: u64 = 4;
 const TRIALS_MAX: u64 = 8;
-/// Factor from the recipe's learning rate to each end of the range.
+/// Factor from the recipe's learning rate to each end of the range of the most draws. Fewer draws keep their
+/// distance, and so cover less: four would often miss the best rate in the whole range.
 const REACH: f64 = 10.0;
 /// Part of a run after which only the best trial continues: the first of the usual three epochs.
 const RUNG: f64 = 0.333;
@@ -38,18 +40,23 @@ pub(super) fn complete(
     draft: &mut Draft,
     grows: bool,
     fitted: &Fitted,
+    rows: &Rows,
 ) -> Result<Option<&'static str>, Failure> {
     let recipe = draft.recipe()?;
     let rate = recipe.schedule.learning_rate;
     describe(draft, rate, grows);
     // A search of further keys needs all its trials.
     if !grows && draft.written()?.sweep.is_some_and(|it| it.parameters.len() == 1) {
-        let sweep = range(rate, (fitted.gpus as u64).clamp(TRIALS_MIN, TRIALS_MAX));
-        draft.put("sweep", sweep.clone(), "");
-        // Unless the GPUs of the losers join the winner, stopping them ends the sweep no sooner.
+        let for_gpus = (fitted.gpus as u64).clamp(TRIALS_MIN, TRIALS_MAX);
+        draft.put("sweep", range(rate, for_gpus), "");
+        let trials = draft.written()?.sweep.and_then(|it| it.max_trials).unwrap_or(for_gpus);
+        draft.put("sweep", range(rate, trials), "");
+        // Unless the GPUs of the losers join the winner, stopping them ends the sweep no sooner. Labels are learned
+        // suddenly, after a time of answering with one class, so an early rank says little.
         if recipe.trains_with_workers()
             && fitted.would_gain()
-            && let Some(pruned) = with_rung(draft, sweep)?
+            && rows.classes.is_none()
+            && let Some(pruned) = with_rung(draft, range(rate, trials))?
         {
             *draft = pruned;
         }
@@ -66,7 +73,7 @@ pub(super) fn complete(
 fn with_rung(draft: &Draft, mut sweep: Value) -> Result<Option<Draft>, Failure> {
     sweep["strategy"] = json!("asha");
     sweep["rungs"] = json!([RUNG]);
-    sweep["reduction_factor"] = json!(draft.written()?.sweep.and_then(|it| it.max_trials));
+    sweep["reduction_factor"] = sweep["max_trials"].clone();
     let mut pruned = draft.clone();
     pruned.put("sweep", sweep, "");
     let keys = pruned.written()?;
@@ -87,7 +94,8 @@ fn rounded(rate: f64) -> f64 {
 }
 
 fn range(rate: f64, trials: u64) -> Value {
-    let [min, max] = [rate / REACH, rate * REACH].map(|it| (it * 1e12).round() / 1e12);
+    let reach = REACH.powf(trials.clamp(1, TRIALS_MAX) as f64 / TRIALS_MAX as f64);
+    let [min, max] = [rate / reach, rate * reach].map(rounded);
     json!({
         "strategy": "random",
         "stratified": true,

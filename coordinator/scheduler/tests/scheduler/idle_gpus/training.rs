@@ -1,5 +1,6 @@
 //! Training with `use_idle_gpus`.
 
+use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::workers::agents_of_workers;
 use fleetune_scheduler::state::{Command, Report};
 use fleetune_scheduler::view;
@@ -195,6 +196,7 @@ fn a_job_that_is_being_preempted_still_names_its_workers() {
     let id = start(&mut it, training(""));
     it.fleet.join_with("gpu1", shared_gpu(10.0, "gpu1"), &[]);
     it.lead();
+    it.fleet.wait(Policy::RUN_MS_MIN);
     it.fleet.submit(JobSpec { priority: 5, ..needs(18.0) });
     it.lead();
     assert!(it.fleet.job(id).lease().unwrap().preempted_by.is_some());

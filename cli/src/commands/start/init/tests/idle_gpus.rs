@@ -29,11 +29,15 @@ struct Outcome {
 
 /// Returns what `init --sweep` writes for Qwen2.5-7B in 4 bits.
 fn with_sweep(offers: Vec<Offer>, tokens: u64, pairs: &[&str]) -> Outcome {
+    with_sweep_on(offers, &rows_of(tokens), pairs)
+}
+
+fn with_sweep_on(offers: Vec<Offer>, rows: &Rows, pairs: &[&str]) -> Outcome {
     let mut draft = draft(&[&["load_in_4bit=true"], pairs].concat());
     sweep::describe(&mut draft, 1.0, false);
     let target = Target::of_fleet(fleet_of(offers), &Requirements::default()).unwrap();
-    let fitted = run::describe(&mut draft, &qwen(), &target, &rows_of(tokens), 16).unwrap();
-    sweep::complete(&mut draft, false, &fitted).unwrap();
+    let fitted = run::describe(&mut draft, &qwen(), &target, rows, 16).unwrap();
+    sweep::complete(&mut draft, false, &fitted, rows).unwrap();
     let keys = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
     Outcome { keys, gain: fitted.gain, summary: fitted.summary }
 }
@@ -50,12 +54,20 @@ fn long_rows_get_all_idle_gpus_and_one_trial_continues() {
 
 #[test]
 fn short_rows_get_a_whole_trial_for_each_gpu() {
-    for (gpus, trials) in [(1, 4), (6, 6), (9, 8)] {
+    for (gpus, trials, max) in [(1, 4, 6.325e-4), (6, 6, 1.125e-3), (9, 8, 2e-3)] {
         let Outcome { keys, gain, .. } = with_sweep(machines(gpus), 64, &[]);
         let sweep = keys.sweep.unwrap();
         assert_eq!((keys.use_idle_gpus, gain.unwrap().gpus), (None, 1));
         assert_eq!((sweep.strategy, sweep.max_trials), (Some(SweepStrategy::Random), Some(trials)));
+        assert_eq!(json!(sweep.parameters)["learning_rate"]["max"], max);
     }
+}
+
+#[test]
+fn all_trials_on_labels_run_to_their_end() {
+    let Outcome { keys, .. } =
+        with_sweep_on(machines(5), &Rows { classes: Some(4), ..rows_of(880) }, &[]);
+    assert_eq!((keys.use_idle_gpus, keys.sweep.unwrap().rungs), (Some(true), None));
 }
 
 #[test]
