@@ -1,4 +1,4 @@
-//! What a fleet's speeds say of work that is not submitted yet: its durations, and the gain of `use_idle_gpus`.
+//! Predicted durations and gain of `use_idle_gpus`, for work that is not submitted yet.
 
 use fleetune_scheduler::placement::idle_gpus::ExpectedGain;
 use schemars::JsonSchema;
@@ -9,21 +9,21 @@ use super::durations::Durations;
 use super::text::sanitize_line;
 use super::{Section, to_json};
 
-/// The default is that without a fleet.
+/// Prediction for one submission. The default is empty, as without a fleet.
 #[derive(Debug, Default)]
 pub(crate) struct Prediction {
     pub(crate) durations: Durations,
-    /// With the names of their stages, which are empty for a job or a sweep.
+    /// Gains with the names of their stages, which are empty for a job or a sweep.
     pub(crate) gains: Vec<(String, ExpectedGain)>,
 }
 
 impl Prediction {
-    /// Returns the paragraph about it, if there is anything to say.
+    /// Returns the paragraph about durations and gains, if there is anything to say.
     pub(crate) fn text(&self) -> Option<String> {
         self.after(self.durations.text_under("duration"))
     }
 
-    /// Returns that paragraph for a sweep, where it follows lines about single trials.
+    /// Returns the paragraph for a sweep, where it follows lines about single trials.
     pub(crate) fn text_of_sweep(&self) -> Option<String> {
         self.after(self.durations.text_under("duration of the whole sweep"))
     }

@@ -7,7 +7,7 @@ use fleetune_shared::{Device, ModelSpec};
 const OPERATIONS: f64 = 4.0;
 /// Operations per second of an RTX 3080, as `bench/reports/gpu-speed.md` predicts them for 8B.
 const GPU_RATE: f64 = 35e12;
-/// The same of about four cores of a CPU.
+/// Operations per second of about four cores of a CPU.
 const CPU_RATE: f64 = 0.5e12;
 /// Gain of `int8_matmul` on that GPU.
 const INT8_FACTOR: f64 = 2.2;
@@ -31,7 +31,7 @@ pub fn token_seconds(model: &ModelSpec, device: Device, uses_int8: bool) -> f64 
     OPERATIONS * model.modules().iter().map(multiplied).sum::<f64>() / rate
 }
 
-/// Returns [`Exchange::conversion`](crate::dealing::Exchange::conversion) for so many trained values.
+/// Returns the seconds in which a trainer converts so many trained values.
 #[must_use]
 pub fn conversion_seconds(values: u64) -> f64 {
     values as f64 / CONVERSION_RATE

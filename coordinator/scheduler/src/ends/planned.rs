@@ -84,7 +84,7 @@ pub fn durations(
     found
 }
 
-/// Returns the gain of `use_idle_gpus` for each stage that can have one, with its name. That of a sweep is the gain
+/// Returns the gain of `use_idle_gpus` for each stage that can have one, with its name. A sweep has the gain
 /// of its first trial.
 #[must_use]
 pub fn gains(

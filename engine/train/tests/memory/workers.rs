@@ -72,7 +72,7 @@ fn lead(order: &TrainOrder, out: &str, links: Links) -> TrainSummary {
 
 fn record(order: &TrainOrder) -> Recording {
     let (recording, worker) = (Mutex::new(Vec::new()), Worker::default());
-    let carry = |from: JobId, outbox: Outbox, inbox: Inbox| {
+    let forward = |from: JobId, outbox: Outbox, inbox: Inbox| {
         for (_, bytes) in outbox {
             let mut recording = recording.lock().unwrap();
             let path = order.out.join(recording.len().to_string());
@@ -84,8 +84,8 @@ fn record(order: &TrainOrder) -> Recording {
     let ((of_lead, to_lead, from_lead), (of_worker, to_worker, from_worker)) =
         (links(LEAD), links(WORKER));
     thread::scope(|scope| {
-        scope.spawn(|| carry(LEAD, from_lead, to_worker));
-        scope.spawn(|| carry(WORKER, from_worker, to_lead));
+        scope.spawn(|| forward(LEAD, from_lead, to_worker));
+        scope.spawn(|| forward(WORKER, from_worker, to_lead));
         scope.spawn(|| work(order, of_worker, None, &mut &worker));
         lead(order, "together", of_lead);
         worker.is_done.store(true, Relaxed);

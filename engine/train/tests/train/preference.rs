@@ -92,7 +92,7 @@ pub(crate) fn preferences(recipe: Value) -> Scenario {
     preferences_on("models/tiny-llama", recipe)
 }
 
-/// Returns the same on the fixture of a `model`.
+/// Returns a run of a preference method on the fixture of a `model`.
 pub(crate) fn preferences_on(model: &str, mut recipe: Value) -> Scenario {
     recipe["max_length"] = 96.into();
     recipe["over_length"] = "truncate".into();

@@ -25,7 +25,7 @@ impl Recipe {
         self.keys.use_idle_gpus == Some(true) && !self.kind().makes_rows()
     }
 
-    /// Returns the same training with the key; `None` if it cannot have workers.
+    /// Returns the recipe with `use_idle_gpus`; `None` if it cannot have workers.
     pub fn with_workers(&self) -> Option<Self> {
         let keys = RecipeKeys { use_idle_gpus: Some(true), ..self.keys().clone() };
         let has_workers = Self::try_from(keys).is_ok_and(|it| it.trains_with_workers());

@@ -41,7 +41,7 @@ pub(super) fn describe(
     Ok(fitted)
 }
 
-/// Does that for the keys that the draft has. If streamed blocks make scored answers too slow, it withdraws the
+/// Fits a draft with the keys that it has. If streamed blocks make scored answers too slow, it withdraws the
 /// scorers that `init` has proposed, and the summary says so.
 fn with_schedule(
     draft: &mut Draft,

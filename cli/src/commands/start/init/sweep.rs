@@ -35,7 +35,7 @@ pub(super) fn describe(draft: &mut Draft, rate: f64, grows: bool) {
     }
 }
 
-/// Replaces that sweep by the one for a `fitted` recipe. Returns a sentence if only one trial runs to its end.
+/// Sizes the sweep for a `fitted` recipe. Returns a sentence if only one trial runs to its end.
 pub(super) fn complete(
     draft: &mut Draft,
     grows: bool,

@@ -59,8 +59,8 @@ pub(crate) fn obstacle<'a>(
         .or_else(|| rest.map(|it| Obstacle::Rests(&it.why, it.retry_ms() - now_ms)))
 }
 
-/// Returns the same apart from earlier workers, for a training on the agents `trainers`, of which the first
-/// has the lead.
+/// Returns the obstacle to a worker on `agent`, apart from earlier workers there. The training runs on the
+/// agents `trainers`, of which the first has the lead.
 pub(super) fn obstacle_beside(
     job: &Job,
     trainers: &[&Agent],
