@@ -305,7 +305,7 @@ impl Workers {
 
     fn record_pace(&mut self, task: Task, tokens: usize, begun: Instant) {
         if tokens > 0 {
-            self.paces[task.kind()].add(begun.elapsed().as_secs_f64() / tokens as f64);
+            self.paces[task.kind()].follow(begun.elapsed().as_secs_f64() / tokens as f64);
         }
     }
 
@@ -359,7 +359,7 @@ impl Workers {
             };
             let elapsed = arrived.saturating_duration_since(round.sent).as_secs_f64();
             let seconds = outcome.seconds.clamp(0.0, elapsed);
-            member.slowness.add(seconds / (pace * tokens(&share.pieces) as f64));
+            member.slowness.follow(seconds / (pace * tokens(&share.pieces) as f64));
             if round.order.sends_weights {
                 member.transfer.add(elapsed - seconds);
             }

@@ -4,6 +4,8 @@ use fleetune_estimate::dealing::SAVING_MIN;
 
 /// Steps with workers after which the lead times one alone again.
 const DIVIDED_STEPS_MAX: u32 = 100;
+/// Factor between a measurement and the mean from which a GPU's speed counts as changed.
+const CHANGE_MIN: f64 = 1.3;
 
 /// Mean of measurements in which the latest count most.
 #[derive(Clone, Copy, Debug, Default)]
@@ -12,6 +14,13 @@ pub(super) struct Average(Option<f64>);
 impl Average {
     pub(super) fn add(&mut self, value: f64) {
         self.0 = Some(self.0.map_or(value, |mean| mean.midpoint(value)));
+    }
+
+    /// Adds a time of a GPU. After a change of its speed the earlier times would misdirect several steps, so
+    /// they are dropped.
+    pub(super) fn follow(&mut self, value: f64) {
+        self.0 = self.0.filter(|mean| mean.max(value) < CHANGE_MIN * mean.min(value));
+        self.add(value);
     }
 
     pub(super) fn get(self) -> Option<f64> {
@@ -57,6 +66,16 @@ impl Baseline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn noise_is_averaged_and_a_change_of_speed_counts_at_once() {
+        let mut time = Average::default();
+        let means = [1.0, 1.25, 2.0, 2.5, 1.0].map(|value| {
+            time.follow(value);
+            time.get().unwrap()
+        });
+        assert_eq!(means, [1.0, 1.125, 2.0, 2.25, 1.0]);
+    }
 
     #[test]
     fn a_gain_is_measured_against_warm_steps_of_the_lead_alone() {
