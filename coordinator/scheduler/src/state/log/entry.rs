@@ -269,7 +269,8 @@ impl State {
         let served_ms =
             job.progress.filter(|_| serves).map_or(0, |it| now_ms.saturating_sub(it.began.1));
         Consequences {
-            sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
+            sample: end_of(report)
+                .and_then(|end| job.sample(end, Measured::of(report), self.has_had_workers(job))),
             images: job.spec.estimate_key().and_then(|key| key.images),
             timing: None,
             keeps_kinds: false,

@@ -120,14 +120,15 @@ impl Job {
         &self,
         end: AttemptEnd,
         measured: Measured,
+        has_had_workers: bool,
     ) -> Option<(Key, Sample)> {
         // The peak of a server or a loop follows its requests, and says nothing about other work.
         // That of a run that offloads leaves out the large gaps between its tensors.
         if self.spec.kind().serves() || self.spec.kind().is_scripted() || self.offloads() {
             return None;
         }
-        // A lead may never compute its largest pass, and a worker has no optimizer.
-        if self.trains_with_workers() {
+        // The worker of a training has no optimizer.
+        if self.is_worker() && self.trains_with_workers() {
             return None;
         }
         // Reservations in old logs have no basis, so their GPU family is unknown.
@@ -136,7 +137,8 @@ impl Job {
         let family = lease.basis.family;
         let estimate_key = self.spec.estimate_key()?.text;
         let whole = match (end, self.spec.other_work(), measured.measured_batch) {
-            _ if self.is_grown_evaluation(lease) => None,
+            // Beside workers, a lead may never compute its largest pass.
+            _ if has_had_workers || self.is_grown_evaluation(lease) => None,
             (AttemptEnd::Finished, ..) if self.spec.kind().is_one_pass() => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))
             }
