@@ -53,7 +53,7 @@ impl Prediction {
 
 /// Describes a gain in one line. Only a pipeline has a `stage`.
 pub(crate) fn gain_text(stage: &str, gain: &ExpectedGain) -> String {
-    let ExpectedGain { gpus, speedup, obstacle, asked, assumes_length } = gain;
+    let ExpectedGain { gpus, speedup, obstacle, asked, assumes_length, .. } = gain;
     let key = match (stage, asked) {
         ("", Some(true)) => "`use_idle_gpus`".into(),
         ("", _) => "`--set use_idle_gpus=true`".into(),
@@ -91,7 +91,14 @@ mod tests {
 
     fn text(stage: &str, speedup: f64, asked: Option<bool>) -> Option<String> {
         let (gpus, obstacle) = if speedup > 1.0 { (3, None) } else { (1, Some("why".into())) };
-        let gain = ExpectedGain { gpus, speedup, obstacle, asked, assumes_length: false };
+        let gain = ExpectedGain {
+            gpus,
+            speedup,
+            obstacle,
+            asked,
+            assumes_length: false,
+            speedup_if_shared: speedup,
+        };
         Prediction { gains: vec![(stage.into(), gain)], ..Prediction::default() }.text()
     }
 

@@ -297,7 +297,8 @@ fn splits_by_memory(model: &ModelSpec, recipe: &Recipe, device: Device) -> bool 
 }
 
 /// Returns the most tokens of a row that `per_device_train_batch_size` counts.
-fn row_tokens(recipe: &Recipe) -> usize {
+#[must_use]
+pub fn row_tokens(recipe: &Recipe) -> usize {
     recipe.objective.completions_per_row() * recipe.data.max_length
 }
 

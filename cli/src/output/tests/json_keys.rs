@@ -144,6 +144,7 @@ fn estimates() {
         obstacle: None,
         asked: None,
         assumes_length: true,
+        speedup_if_shared: 1.5,
     };
     let prediction = crate::output::Prediction { durations, gains: vec![(String::new(), gain)] };
     let estimates = crate::output::Estimates { report: estimate, fleet: None, prediction };

@@ -53,7 +53,7 @@ impl EpochRows {
 
 fn data_key(recipe: &Recipe) -> DataKey {
     let data = &recipe.data;
-    let packed = if recipe.keys().packing == Some(true) { Some(data.max_length) } else { None };
+    let packed = data.packing.0.map(|_| data.max_length);
     (data.paths.clone(), data.split.clone(), data.rows_max, packed)
 }
 

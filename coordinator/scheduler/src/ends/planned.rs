@@ -94,7 +94,7 @@ pub fn gains(
 ) -> Vec<(String, ExpectedGain)> {
     let state = fleet.state();
     let of_stage = |stage: &StageSpec| {
-        let job = first_jobs(state, &with_defaults(state, stage).work).into_iter().next()?;
+        let job = first_jobs(state, &with_defaults(state, stage).work, 1).into_iter().next()?;
         let recipe = job.recipe()?;
         Some((stage.name.clone(), expected_gain(fleet, &job.model, recipe, rows.tokens(recipe))?))
     };
@@ -104,7 +104,7 @@ pub fn gains(
 /// Returns the agents whose GPU would take some training. Other stages have no duration, so without a training
 /// all agents count.
 fn takers<'a>(state: &State, agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
-    let jobs = stages.iter().flat_map(|stage| first_jobs(state, &stage.work));
+    let jobs = stages.iter().flat_map(|stage| first_jobs(state, &stage.work, BUILDS_MAX));
     let trainings = jobs.filter(|spec| spec.recipe().is_some());
     let requests = Vec::from_iter(trainings.map(|spec| ResourceRequest::of(&spec)));
     let takes = |agent: &&Agent| {
@@ -114,12 +114,12 @@ fn takers<'a>(state: &State, agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<
     agents.iter().copied().filter(takes).collect()
 }
 
-/// Returns the job of a stage, or those of the first trials of its sweep; none if its search is invalid.
-fn first_jobs(state: &State, work: &StageWork) -> Vec<JobSpec> {
+/// Returns the job of a stage, or those of the first `count` trials of its sweep; none if its search is invalid.
+fn first_jobs(state: &State, work: &StageWork, count: usize) -> Vec<JobSpec> {
     match work {
         StageWork::Job { spec } => vec![(**spec).clone()],
         StageWork::Sweep { spec } => Search::of_keys(&spec.recipe)
-            .map(|search| upcoming(state, spec, None, &search, search.trials_max, BUILDS_MAX).jobs)
+            .map(|search| upcoming(state, spec, None, &search, search.trials_max, count).jobs)
             .unwrap_or_default(),
         StageWork::Register { .. } => Vec::new(),
     }

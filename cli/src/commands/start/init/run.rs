@@ -38,6 +38,12 @@ pub(super) fn describe(
             fitted.summary += "\nThe bits of the result then depend on the GPUs that take part.";
         }
     }
+    if let Some(gain) = fitted.gain.as_ref().filter(|it| it.asked.is_none() && it.needs_share()) {
+        fitted.summary += &format!(
+            "\nIf the agents had --share, `{IDLE_GPUS}` would make a step about {:.1} times as fast.",
+            gain.speedup_if_shared
+        );
+    }
     Ok(fitted)
 }
 

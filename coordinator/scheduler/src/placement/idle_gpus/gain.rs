@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use fleetune_estimate::dealing::{Division, Exchange, predict};
-use fleetune_estimate::run_plan::step_gpus_max;
+use fleetune_estimate::run_plan::{self, step_gpus_max};
 use fleetune_estimate::step_time::{conversion_seconds, token_seconds};
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 
-use super::lead::obstacle_beside;
+use super::lead::{Obstacle, obstacle_beside};
 use crate::state::idle_fleet::IdleFleet;
 use crate::state::speed::transfer_ms;
 use crate::state::{Agent, Job, Room, State};
@@ -36,6 +36,8 @@ pub struct ExpectedGain {
     pub asked: Option<bool>,
     /// Whether the rows were taken to have `max_length`, because they were not read.
     pub assumes_length: bool,
+    /// The speedup if all agents had `--share`.
+    pub speedup_if_shared: f64,
 }
 
 impl ExpectedGain {
@@ -43,6 +45,12 @@ impl ExpectedGain {
     #[must_use]
     pub fn is_worthwhile(&self) -> bool {
         self.speedup >= SPEEDUP_MIN
+    }
+
+    /// Returns whether only agents without `--share` keep the key from being recommended.
+    #[must_use]
+    pub fn needs_share(&self) -> bool {
+        !self.is_worthwhile() && self.speedup_if_shared >= SPEEDUP_MIN
     }
 }
 
@@ -71,18 +79,27 @@ pub fn expected_gain(
     };
     fitting.sort_by_cached_key(|it| Reverse((rank(it), it.offer.gpu.vram_bytes_total)));
     let (lead, others) = fitting.split_first()?;
-    let (mut trainers, mut left_out) = (vec![*lead], None);
-    for agent in others {
-        let obstacle = obstacle_beside(&job, &trainers, uses_int8, agent).map(|it| it.to_string());
-        let shares_cores =
-            agent.family.device == Device::Cpu && trainers.iter().any(|it| shares_host(it, agent));
-        match obstacle.or_else(|| shares_cores.then(|| SAME_CORES.into())) {
-            Some(why) => left_out = left_out.or(Some(format!("`{}` fits, but {why}", agent.name))),
-            None => trainers.push(agent),
+    // Returns the agents that take part, and the reason why the first of the others does not.
+    let choose = |have_share: bool| {
+        let (mut trainers, mut left_out) = (vec![*lead], None);
+        for agent in others {
+            let obstacle = obstacle_beside(&job, &trainers, uses_int8, agent);
+            let obstacle = obstacle.filter(|it| !(have_share && *it == Obstacle::Unreachable));
+            let shares_cores = agent.family.device == Device::Cpu
+                && trainers.iter().any(|it| shares_host(it, agent));
+            let why = obstacle.map(|it| it.to_string());
+            match why.or_else(|| shares_cores.then(|| SAME_CORES.into())) {
+                Some(why) => {
+                    left_out.get_or_insert_with(|| format!("`{}` fits, but {why}", agent.name));
+                }
+                None => trainers.push(agent),
+            }
         }
-    }
-    let is_packed = recipe.keys().packing == Some(true);
-    let longest = (recipe.objective.completions_per_row() * recipe.data.max_length) as f64;
+        (trainers, left_out)
+    };
+    let (trainers, left_out) = choose(false);
+    let is_packed = recipe.data.packing.0.is_some();
+    let longest = run_plan::row_tokens(&recipe) as f64;
     let rows = recipe.batching.micro_batch as f64 * recipe.batching.accumulation as f64;
     let tokens = rows * row_tokens.filter(|_| !is_packed).unwrap_or(longest);
     let device = lead.family.device;
@@ -97,7 +114,8 @@ pub fn expected_gain(
         _ => SHORT_STEPS.into(),
     });
     let assumes_length = row_tokens.is_none() && !is_packed;
-    Some(ExpectedGain { gpus, speedup, obstacle, asked, assumes_length })
+    let speedup_if_shared = step.divided(&state, &job, &choose(true).0)?.speedup;
+    Some(ExpectedGain { gpus, speedup, obstacle, asked, assumes_length, speedup_if_shared })
 }
 
 /// A step of equal pieces.

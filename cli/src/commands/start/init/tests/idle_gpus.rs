@@ -88,6 +88,16 @@ fn agents_without_a_server_gain_only_within_their_process() {
 }
 
 #[test]
+fn a_gain_that_needs_only_share_is_named() {
+    let mut offers = machines(5);
+    offers.iter_mut().flat_map(|it| &mut it.worker_links).for_each(|it| it.server = None);
+    for (tokens, is_named) in [(880, true), (64, false)] {
+        let Outcome { keys, summary, .. } = with_sweep(offers.clone(), tokens, &[]);
+        assert_eq!((keys.use_idle_gpus, summary.contains("--share")), (None, is_named));
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn the_keys_of_the_user_have_the_last_word() {
     for (pair, has_key) in [
