@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::placement::Policy;
-use fleetune_scheduler::placement::idle_gpus::Paces;
+use fleetune_scheduler::placement::idle_gpus::Observations;
 use fleetune_scheduler::placement::moves::Plan;
 use fleetune_scheduler::registry::evaluations::has_test_scores;
 use fleetune_scheduler::serving::ending::ServerEnding;
@@ -55,7 +55,7 @@ pub(crate) struct Leader {
     /// Time at which assignments were last sent again.
     repeated_at: Instant,
     notifier: Notifier,
-    paces: Paces,
+    observations: Observations,
     registrar: Registrar,
     /// Evaluations whose scores may belong to a version; `None` until all were looked at in this term.
     tested: Option<Vec<JobId>>,
@@ -81,7 +81,7 @@ impl Leader {
             awake_at: now,
             repeated_at: now,
             notifier,
-            paces: Paces::default(),
+            observations: Observations::default(),
             registrar: Registrar::default(),
             tested: None,
             postponed_tests: Vec::new(),
@@ -191,7 +191,7 @@ impl Leader {
         self.notifier.check_bookings(&coordinator);
         self.place(Policy { lease_ms }, now_ms).await;
         self.end_servers(Policy { lease_ms }, now_ms).await;
-        workers::advance(&coordinator, &mut self.paces, now_ms).await;
+        workers::advance(&coordinator, &mut self.observations, now_ms).await;
         if self.repeated_at.elapsed() >= coordinator.lease {
             self.repeated_at = Instant::now();
             effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
+use fleetune_scheduler::placement::idle_gpus::{Observations, next_change};
 use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Job, State};
 use fleetune_shared::generation::{FinishedParts, PartTotals, Tally};
@@ -17,14 +17,14 @@ use crate::journal::LogLine;
 use crate::tasks::spawn_blocking;
 
 /// Proposes the next change of workers, if one is due. Its effects cause another round.
-pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms: u64) {
+pub(super) async fn advance(coordinator: &Coordinator, seen: &mut Observations, now_ms: u64) {
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
     let moves_jobs = moves::are_on(coordinator);
     let next = coordinator.state(|state| {
         let liveness = coordinator.sessions.liveness();
-        let (command, change) = next_change(state, &liveness, paces, &step_of, moves_jobs, now_ms)?;
+        let (command, change) = next_change(state, &liveness, seen, &step_of, moves_jobs, now_ms)?;
         // A worker may end with the change, so its line is made before.
-        Some((command, line_about(state, &change, now_ms), change))
+        Some((command, line_about(state, seen, &change, now_ms), change))
     });
     let Some((command, line, change)) = next else { return };
     if propose(coordinator, command, change).await == Proposed::Applied
@@ -35,17 +35,26 @@ pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms
 }
 
 /// Returns the job that a change takes a GPU from, with a line for its log.
-fn line_about(state: &State, change: &WorkerChange, at_ms: u64) -> Option<(JobId, LogLine)> {
+fn line_about(
+    state: &State,
+    seen: &Observations,
+    change: &WorkerChange,
+    at_ms: u64,
+) -> Option<(JobId, LogLine)> {
     let (WorkerChange::Shorten { worker, .. } | WorkerChange::Leave { worker }) = change else {
         return None;
     };
     let worker = state.job(*worker)?;
     let (attempt, agent) = (worker.attempt, worker.agent()?);
+    let job = state.job(state.whole_job(worker.id))?;
     let text = match change {
+        WorkerChange::Leave { .. } if seen.lacks_hours(job) => {
+            format!("the job gives `{agent}` back, to be sure to end within its limit of hours")
+        }
         WorkerChange::Leave { .. } => format!("the job leaves `{agent}` to other work"),
         _ => format!("attempt {attempt} on `{agent}` ends early, to leave the GPU to other work"),
     };
-    Some((state.whole_job(worker.id), LogLine { attempt, at_ms, text }))
+    Some((job.id, LogLine { attempt, at_ms, text }))
 }
 
 /// Gives results to the jobs that have all their parts.

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use fleetune_shared::AgentName;
 
 use super::ExplainContext;
-use crate::placement::idle_gpus::hours::ProjectedHours;
 use crate::placement::idle_gpus::lead::{fits, may_grow, obstacle};
 use crate::placement::open_agents;
 use crate::placement::outlook::Outlook;
 use crate::state::Job;
 
 impl ExplainContext<'_> {
+    fn outlook(&self) -> &Outlook {
+        self.outlook.get_or_init(|| Outlook::of_queue(self.state, self.liveness, self.now_ms()))
+    }
+
     /// Returns the reason of a waiting job that gets the GPU of a job with `use_idle_gpus`.
     pub(super) fn worker_reason(&self, job: &Job) -> Option<String> {
         let state = self.state;
@@ -20,8 +23,7 @@ impl ExplainContext<'_> {
         {
             return None;
         }
-        let outlook =
-            self.outlook.get_or_init(|| Outlook::of_queue(state, self.liveness, self.now_ms()));
+        let outlook = self.outlook();
         let agent = outlook.agent_of(job.id)?;
         let mut leaving = outlook.leaving().filter_map(|(worker, _)| state.job(worker));
         let worker = leaving.find(|worker| worker.agent() == Some(agent))?;
@@ -63,8 +65,10 @@ impl ExplainContext<'_> {
                 None if state.is_at_gpu_limit(&job.spec) => {
                     "its user is at the limit of GPUs".into()
                 }
-                None if !ProjectedHours::of(state, job, None, now_ms).allow_further_worker() => {
-                    "further GPUs could use up the job's limit of hours".into()
+                None if self.outlook().wants(agent, job) => "other work gets it".into(),
+                None if state.limits_of_job(&job.spec).job_ms_max.is_some() => {
+                    "the job's steps have not shown that its limit of hours leaves time for workers"
+                        .into()
                 }
                 None => "it is about to join, or other work gets it".into(),
             };

@@ -119,7 +119,7 @@ impl Outlook {
     }
 
     /// Returns whether other work gets an agent's GPU, or the memory of its machine that `job` would need.
-    pub(super) fn wants(&self, agent: &Agent, job: &Job) -> bool {
+    pub(crate) fn wants(&self, agent: &Agent, job: &Job) -> bool {
         let is_here =
             |start: &Start| start.host_id.is_some() && start.host_id == agent.offer.host_id;
         self.turn_of(&agent.name).is_some()

@@ -10,7 +10,7 @@
 //! 3. A worker ends if its job owes the GPU to another such job ([`sharing`]).
 
 mod gain;
-pub(crate) mod hours;
+mod hours;
 pub(crate) mod lead;
 mod paces;
 mod sharing;
@@ -20,8 +20,8 @@ mod taker;
 use std::cmp::Reverse;
 
 pub use self::gain::{ExpectedGain, expected_gain};
-pub use self::paces::Paces;
-use self::paces::StepOf;
+use self::hours::Hours;
+use self::paces::{Paces, StepOf};
 use self::sharing::Shares;
 use self::taker::{Holder, Taker};
 use super::moves::next_move;
@@ -31,19 +31,36 @@ use crate::Liveness;
 use crate::state::workers::WorkerChange;
 use crate::state::{Command, Job, State};
 
+/// Speeds that the leader has seen of the jobs with `use_idle_gpus`.
+#[derive(Debug, Default)]
+pub struct Observations {
+    paces: Paces,
+    hours: Hours,
+}
+
+impl Observations {
+    /// Returns whether a training must do without workers because of its limit of hours.
+    #[must_use]
+    pub fn lacks_hours(&self, job: &Job) -> bool {
+        !self.hours.of(job).allow_workers()
+    }
+}
+
 /// Returns the next change of workers, with the command of its entry. `moves_jobs` tells whether the leader
 /// moves running jobs, which may then want a worker's GPU.
 #[must_use]
 pub fn next_change(
     state: &State,
     liveness: &Liveness,
-    paces: &mut Paces,
+    observations: &mut Observations,
     step_of: StepOf<'_>,
     moves_jobs: bool,
     now_ms: u64,
 ) -> Option<(Command, WorkerChange)> {
+    let Observations { paces, hours } = observations;
     paces.observe(state, step_of, now_ms);
-    let jobs = Taker::all(state, step_of, now_ms);
+    hours.observe(state, step_of, now_ms);
+    let jobs = Taker::all(state, step_of, hours);
     // A job that can start at once needs no worker's GPU, and its start causes another call.
     let is_start = |command: &Command| matches!(command, Command::Assign { .. });
     if jobs.is_empty() || assignments_now(state, liveness, now_ms).iter().any(is_start) {

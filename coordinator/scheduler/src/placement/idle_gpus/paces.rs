@@ -39,7 +39,7 @@ impl Pace {
 
 /// Observed paces, by job and agent.
 #[derive(Debug, Default)]
-pub struct Paces(BTreeMap<JobId, BTreeMap<AgentName, Pace>>);
+pub(super) struct Paces(BTreeMap<JobId, BTreeMap<AgentName, Pace>>);
 
 impl Paces {
     /// Notes the paces of running workers, and forgets the jobs that have ended.

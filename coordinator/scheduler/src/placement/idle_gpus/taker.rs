@@ -1,6 +1,6 @@
 //! A generation or a training that takes idle GPUs, as the planner sees both.
 
-use super::hours::ProjectedHours;
+use super::hours::{Hours, ProjectedHours};
 use super::lead;
 use super::paces::{Paces, StepOf};
 use super::split::Split;
@@ -32,11 +32,9 @@ impl Holder<'_> {
 
 impl<'a> Taker<'a> {
     /// Returns the jobs that can have further workers, or have some.
-    pub(super) fn all(state: &'a State, step_of: StepOf<'_>, now_ms: u64) -> Vec<Self> {
+    pub(super) fn all(state: &'a State, step_of: StepOf<'_>, hours: &Hours) -> Vec<Self> {
         let splits = state.on_several_gpus().filter_map(|it| Split::of(state, it, step_of));
-        let training = |job: &'a Job| {
-            Self::Training(job, ProjectedHours::of(state, job, step_of(job.id), now_ms))
-        };
+        let training = |job: &'a Job| Self::Training(job, hours.of(job));
         splits.map(Self::Generation).chain(state.leads().map(training)).collect()
     }
 

@@ -171,18 +171,13 @@ impl State {
         spec.server().is_none() && self.is_user_at_gpu_limit(&spec.user)
     }
 
-    /// Returns the limit of a job's time on GPUs.
-    pub(crate) fn job_ms_max(&self, job: &Job) -> Option<u64> {
-        self.limits.of_job(&job.spec).job_ms_max
-    }
-
     /// Returns the jobs that have reached their time limit and were not asked to stop yet.
     pub(crate) fn overdue_jobs(&self, now_ms: u64) -> impl Iterator<Item = &Job> {
         let due = self.index.limited.deadlines.iter().take_while(move |(ms, _)| *ms <= now_ms);
         // The limit counts all workers of a job together.
         let is_used_up = move |job: &&Job| {
             let is_listed = job.deadline_ms().is_some_and(|ms| ms <= now_ms) || job.stop.is_some();
-            let most = self.job_ms_max(job).filter(|_| !is_listed);
+            let most = self.limits_of_job(&job.spec).job_ms_max.filter(|_| !is_listed);
             most.is_some_and(|most| self.whole_gpu_ms(job, now_ms) >= most)
         };
         let alone = due.filter_map(|(_, id)| self.job(*id)).filter(|job| !job.is_worker());

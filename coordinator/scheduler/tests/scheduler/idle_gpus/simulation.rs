@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
+use fleetune_scheduler::placement::idle_gpus::{Observations, next_change};
 use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::generation::{PartSize, PartTotals};
@@ -21,7 +21,7 @@ pub(crate) struct Simulation {
     prompts: u64,
     /// Prompts in a second, by agent.
     speeds: BTreeMap<String, f64>,
-    pub(crate) paces: Paces,
+    pub(crate) observations: Observations,
     /// Latest step of each worker.
     steps: BTreeMap<JobId, u64>,
 }
@@ -46,7 +46,13 @@ impl Simulation {
     pub(crate) fn on(fleet: Fleet, prompts: u64, speeds: &[f64]) -> Self {
         let speeds =
             BTreeMap::from_iter((0..).zip(speeds).map(|(at, it)| (format!("gpu{at}"), *it)));
-        Self { fleet, prompts, speeds, paces: Paces::default(), steps: BTreeMap::new() }
+        Self {
+            fleet,
+            prompts,
+            speeds,
+            observations: Observations::default(),
+            steps: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn workers(&self, id: JobId) -> Vec<JobId> {
@@ -89,7 +95,7 @@ impl Simulation {
 
     /// Does what the leader does.
     pub(crate) fn lead(&mut self) {
-        let Self { fleet, paces, steps, .. } = self;
+        let Self { fleet, observations, steps, .. } = self;
         for job in Vec::from_iter(fleet.state.awaiting_join().cloned()) {
             let end = WorkerChange::end(&job, TrainSummary::default(), String::new);
             fleet.apply_now(Command::Workers(end)).reply.unwrap();
@@ -98,7 +104,7 @@ impl Simulation {
             fleet.settle();
             let step_of = |id| steps.get(&id).copied();
             let (state, liveness, moves) = (&fleet.state, &fleet.liveness, fleet.moves.is_some());
-            let next = next_change(state, liveness, paces, &step_of, moves, fleet.now_ms);
+            let next = next_change(state, liveness, observations, &step_of, moves, fleet.now_ms);
             let Some((command, change)) = next else { return };
             fleet.apply_now([command, Command::Workers(change)]).reply.unwrap();
         }
@@ -149,6 +155,6 @@ impl Simulation {
         let read: State =
             serde_json::from_str(&serde_json::to_string(&self.fleet.state).unwrap()).unwrap();
         assert!(read.jobs().eq(self.fleet.state.jobs()));
-        (self.fleet.state, self.paces) = (read, Paces::default());
+        (self.fleet.state, self.observations) = (read, Observations::default());
     }
 }

@@ -1,5 +1,7 @@
 //! Training with `use_idle_gpus`.
 
+use std::ops::RangeInclusive;
+
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::workers::agents_of_workers;
 use fleetune_scheduler::state::{Command, Report};
@@ -134,21 +136,51 @@ fn workers_count_towards_the_limits_of_gpus_and_of_time() {
     assert!(it.fleet.job(id).stop.is_some());
 }
 
+/// Returns a training on one of four GPUs, whose user has a limit of seconds.
+fn limited(seconds: u64) -> (Simulation, JobId) {
+    let mut it = equal_gpus(4);
+    it.fleet.limit(Some("ann"), Limits { job_ms_max: Some(1_000 * seconds), ..Limits::default() });
+    let id = it.fleet.submit(training(""));
+    it.lead();
+    it.fleet.start(id);
+    (it, id)
+}
+
+/// Lets each step take 10 s, and returns the number of workers after it.
+fn workers_after(it: &mut Simulation, id: JobId, steps: RangeInclusive<u64>) -> Vec<usize> {
+    Vec::from_iter(steps.map(|step| {
+        it.run(10);
+        it.fleet.checkpoint(id, step);
+        it.lead();
+        it.workers(id).len()
+    }))
+}
+
 #[test]
-fn workers_leave_before_they_cost_a_job_its_limit_of_hours() {
-    // The job has used 80 s for two of its ten steps.
-    for (limit_s, workers) in [(1_000, 3), (470, 3), (420, 0)] {
-        let (mut it, id) = begun(4);
-        it.fleet.checkpoint(id, 2);
-        let limits = Limits { job_ms_max: Some(1_000 * limit_s), ..Limits::default() };
-        it.fleet.limit(Some("ann"), limits);
-        it.lead();
-        assert_eq!(it.workers(id).len(), workers, "{limit_s}");
-        assert_eq!(it.fleet.explain(id).summary.contains("limit of hours"), workers == 0);
-        it.fleet.checkpoint(id, 5);
-        it.lead();
-        assert_eq!(it.workers(id).len(), 3, "{limit_s}");
+fn workers_use_only_the_hours_that_a_job_can_spare() {
+    // Alone, the ten steps take 100 s.
+    for (limit_s, workers) in
+        [(1_000, [0, 0, 3, 3, 3, 3, 3, 3, 3]), (200, [0, 0, 3, 3, 3, 0, 0, 0, 0]), (110, [0; 9])]
+    {
+        let (mut it, id) = limited(limit_s);
+        assert_eq!(workers_after(&mut it, id, 1..=9), workers, "{limit_s}");
+        assert!(it.fleet.job(id).stop.is_none(), "{limit_s}");
+        assert_eq!(it.fleet.explain(id).summary.contains("limit of hours"), workers[8] == 0);
     }
+}
+
+#[test]
+fn a_later_attempt_and_a_new_leader_time_a_limited_job_again() {
+    let (mut it, id) = limited(1_000);
+    assert_eq!(workers_after(&mut it, id, 1..=3), [0, 0, 3]);
+    let agent = it.fleet.place(id).unwrap().to_owned();
+    it.lose(&agent);
+    it.lead();
+    assert!(it.workers(id).is_empty());
+    it.fleet.start(id);
+    assert_eq!(workers_after(&mut it, id, 4..=6), [0, 0, 2]);
+    it.elect();
+    assert_eq!(workers_after(&mut it, id, 7..=9), [0, 0, 2]);
 }
 
 #[test]
