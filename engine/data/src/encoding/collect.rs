@@ -12,7 +12,7 @@ use super::left_out::LeftOut;
 use super::remarks::{Remark, Remarks};
 use super::scan::PROBLEMS_MAX;
 use super::store::RowWriter;
-use super::tokenised::{Pending, Placed, Tokenised, Waiting};
+use super::tokenised::{Finished, Pending, Placed, Tokenised, Waiting};
 use super::truncation::{ImageLength, keep, truncated};
 use super::unmasked::UnmaskedRows;
 use crate::Result;
@@ -81,6 +81,8 @@ pub(crate) struct RowCollector<'a> {
     pub(crate) stats: DataStats,
     pub(crate) lost: RewrittenTurns,
     pub(crate) unread: Unread,
+    /// Number of lines whose prompt is shortened.
+    pub(crate) shortened: u64,
     pub(crate) remarks: Remarks,
     pub(crate) unmasked: UnmaskedRows,
     pub(crate) verdicts: Vec<bool>,
@@ -99,6 +101,11 @@ impl Unread {
         if self.0.len() < UNREAD_NAMES_MAX {
             self.0.entry(name).or_insert_with(|| place.to_owned());
         }
+    }
+
+    /// Adds the names of `other` that it lacks.
+    pub(crate) fn merge(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(name, place)| self.add(name, &place));
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
@@ -166,6 +173,7 @@ impl<'a> RowCollector<'a> {
             stats,
             lost,
             unread,
+            shortened: 0,
             remarks,
             unmasked: UnmaskedRows::default(),
             verdicts,
@@ -175,10 +183,9 @@ impl<'a> RowCollector<'a> {
         }
     }
 
-    /// Starts to tokenise the waiting lines on all cores, and stores those of the call before.
+    /// Starts to tokenise lines on all cores, and stores those of the call before.
     /// [`Self::encode`] must follow the last call.
-    pub(crate) fn begin(&mut self, waiting: &mut Placed<Waiting>) -> Result<()> {
-        let lines = std::mem::replace(waiting, Vec::with_capacity(waiting.len()));
+    pub(crate) fn begin(&mut self, lines: Placed<Waiting>) -> Result<()> {
         let begun = Pending::begin(lines, self.encoder.clone())?;
         // After an error the later lines are not stored, so that it stays the first one.
         self.store_pending()?;
@@ -186,17 +193,21 @@ impl<'a> RowCollector<'a> {
         Ok(())
     }
 
-    /// Tokenises the waiting lines on all cores, and stores all lines so far in order.
-    pub(crate) fn encode(&mut self, waiting: &mut Placed<Waiting>) -> Result<()> {
-        self.begin(waiting)?;
+    /// Tokenises lines on all cores, and stores all lines so far in order.
+    pub(crate) fn encode(&mut self, lines: Placed<Waiting>) -> Result<()> {
+        self.begin(lines)?;
         self.store_pending()
     }
 
     fn store_pending(&mut self) -> Result<()> {
         let rows = self.pending.take().map(Pending::wait).unwrap_or_default();
         for (place, tokenised) in rows {
-            let stored = tokenised.and_then(|(prompt, line)| {
+            let stored = tokenised.and_then(|Finished { prompt, line, shortened_to }| {
                 self.writer.begin_line(prompt);
+                if let Some(tokens) = shortened_to {
+                    self.shortened += 1;
+                    self.remarks.count(&[Remark::Shortened(tokens)], &place);
+                }
                 self.store(line, &place)
             });
             match (stored, &mut self.problems) {

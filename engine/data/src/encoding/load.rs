@@ -1,7 +1,9 @@
 //! Conversion of files to stored rows, in blocks of a few hundred rows.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 use std::path::Path;
+use std::sync::Arc;
 
 use fleetune_spec::Notice;
 use fleetune_spec::recipe::{DataFormat, PromptStyle};
@@ -9,22 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use super::cache;
 use super::collect::{DataStats, RowCollector, Unread};
-use super::empty_prompts::EmptyPrompts;
 use super::encode::Encoder;
 use super::expected_columns::ExpectedColumns;
 use super::left_out::LeftOut;
-use super::prompt_id::{PromptId, with_trimmed_cells};
-use super::remarks::Remark;
+use super::parsing::{Parsing, ParsingRules, column_title};
 use super::scan::{Extent, Scan};
 use super::shorten::{self, Shortener};
 use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
 use super::unmasked::UnmaskedRows;
 use crate::class_codes::{Recoding, common_layout, layout_of, trained_layout};
-use crate::column_names::is_id_column;
 use crate::format::checks::flags::RowFlags;
 use crate::format::checks::{RowChecks, Scope};
-use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
+use crate::format::{AbsentColumns, Parser, Taught};
 use crate::reading::{splitting_remedy, takes_all_rows, takes_several_splits};
 use crate::rows::options::plain_text_of;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
@@ -33,7 +32,6 @@ use crate::{BasicError, Result};
 /// Maximum number of rows that are tokenised together, and maximum size of their text.
 const ROWS_AT_ONCE: usize = 512;
 const BYTES_AT_ONCE: usize = 32 << 20;
-const NAME_CHARS_MAX: usize = 60;
 
 /// Result of loading files.
 pub(crate) struct Loaded {
@@ -122,29 +120,27 @@ fn tokenise(
     let mut collector = RowCollector::new(settings, encoder, reading, writer, problems);
     let (mut read_of_sets, mut bytes_read, mut cut_set) = (vec![0; sets.len()], 0, None);
     let mut absent = AbsentColumns::of(settings);
-    let (mut read, mut empty, mut ended) = (0_u64, EmptyAnswers::default(), Ok(Next::Row));
-    let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
-    let mut bytes_waiting = 0;
+    let (mut read, mut ended) = (0_u64, Ok(Next::Row));
     let mut parser = Parser::new(settings, has_template, spec.head_rows(), rules)?
         .with_specials_of(tokenizer)
         .with_tools(source.tools)?;
     parser.call_text = source.call_text();
-    let unused_parser = parser.clone();
-    let shortener = shortener_of(source)?;
-    let mut shortened = 0;
+    let shortener = shortener_of(source)?.map(Arc::new);
     let mut reader = source.options.for_layout(&layout_of(settings)).reader()?;
-    let (mut empty_prompts, mut unused) = (EmptyPrompts::default(), Vec::new());
     let common = common_layout(settings, sets, rules)?;
     let translates = settings.generates || common.is_some();
     let mut known = common.clone().unwrap_or_else(|| layout_of(settings));
     let trained = common.map_or_else(|| trained_layout(settings, sets), Ok)?;
-    let flags = RowFlags::of(&known, reading.is_prompts());
-    // Rewards get the flags of a prompt.
-    let removes_flags = rules.settings().mends_rows && !reading.is_prompts();
+    let parsing_rules = ParsingRules {
+        purpose: reading.purpose(settings),
+        shortener,
+        flags: RowFlags::of(&known, reading.is_prompts()),
+        removes_flags: rules.settings().mends_rows && !reading.is_prompts(),
+    };
     let mut rows_of_sets = vec![0; sets.len()];
     let mut file_rows = vec![0; sets.iter().flatten().count()];
-    let mut checks =
-        Vec::from_iter((0..sets.len()).map(|set| RowChecks::new(scope_of(source, set))));
+    let checks = Vec::from_iter((0..sets.len()).map(|set| RowChecks::new(scope_of(source, set))));
+    let mut parsing = Parsing::new(parser, parsing_rules, checks);
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for ((set, path), rows_of_file) in files.zip(&mut file_rows) {
@@ -153,8 +149,8 @@ fn tokenise(
         }
         let before = collector.stats.rows;
         let read_before = read;
-        let follows_flags = !takes_all_rows(settings, set);
-        parser.begin_file();
+        parsing.begin_file(set, !takes_all_rows(settings, set));
+        let parser = &mut parsing.parser;
         let recoding = Recoding::of_file(path, &known)?;
         if translates {
             parser.warnings.extend(recoding.notices(path));
@@ -163,7 +159,9 @@ fn tokenise(
             parser.warnings.extend(recoding.warnings(path));
             known.class_names.clone_from(&trained.class_names);
         }
-        let mut unknown_columns = None;
+        // It is lost with a template that does not end.
+        let mut held = Some(parsing);
+        let (mut waiting, mut bytes_waiting) = (Vec::new(), 0);
         let next = rows::read(&mut reader, path, rules, &mut |row| {
             if set_rows_max == Some(read_of_sets[set]) || extent.ends_after(bytes_read) {
                 cut_set = Some(set);
@@ -171,108 +169,33 @@ fn tokenise(
             }
             read += 1;
             read_of_sets[set] += 1;
-            let entry = match row.and_then(|row| with_prefix(row, source)) {
-                Err(error) => Some((String::new(), Err(error))),
-                Ok(FileRow { place, mut columns }) => 'row: {
-                    let bytes: usize = columns.values().map(bytes_of).sum();
-                    bytes_waiting += bytes;
-                    bytes_read += bytes;
-                    absent.see(&columns);
-                    checks[set].begin_row(&columns);
-                    if follows_flags
-                        && let Some(flag) = flags.excluding(&columns)
-                        && checks[set].exclude(flag, &place)
-                    {
-                        unused.push(read - 1);
-                        break 'row None;
-                    }
-                    if removes_flags {
-                        columns.retain(|name, cell| !flags.has(name, cell));
-                    }
-                    checks[set].see_cells(&columns);
-                    let mut unread = |name: &str| {
-                        if !is_id_column(name) {
-                            collector.unread.add(column_title(name), &place);
-                        }
-                    };
-                    let purpose = reading.purpose(settings);
-                    let trimmed = rules.settings().mends_rows.then(|| with_trimmed_cells(&columns));
-                    // Another parser reads it, so that the notes count each row once.
-                    let trimmed = trimmed.flatten().and_then(|row| {
-                        let mut other = unused_parser.clone();
-                        other.recoding = parser.recoding.clone();
-                        let mut ignore = |_: &str| {};
-                        let uses = shorten::read(
-                            shortener.as_ref(),
-                            &mut other,
-                            row,
-                            purpose,
-                            &mut ignore,
-                        )
-                        .ok()?;
-                        let line = uses.prompt.or(uses.example.flatten())?;
-                        let sample = line.samples.first()?;
-                        Some(PromptId::unlisted(sample).unwrap_or_else(|| PromptId::of(sample)))
-                    });
-                    let uses = shorten::read(
-                        shortener.as_ref(),
-                        &mut parser,
-                        columns,
-                        purpose,
-                        &mut unread,
-                    );
-                    if let (Some(shortener), Some(_)) = (&shortener, parser.cut) {
-                        shortened += 1;
-                        collector.remarks.count(&[Remark::Shortened(shortener.tokens_max)], &place);
-                    }
-                    let is_unasked = uses.as_ref().is_ok_and(|uses| uses.is_unasked);
-                    let line = uses.map(|uses| uses.prompt.or(uses.example.flatten()));
-                    if let Ok(Some(line)) = &line
-                        && !checks[set].end_row(line, std::mem::take(&mut parser.findings), &place)
-                    {
-                        unused.push(read - 1);
-                        break 'row None;
-                    }
-                    match line.transpose() {
-                        None if is_unasked => {
-                            empty_prompts.add(&place);
-                            unused.push(read - 1);
-                            None
-                        }
-                        None => {
-                            empty.add(read - 1, place);
-                            None
-                        }
-                        Some(Ok(Line { kind: Kind::Tie, .. })) => {
-                            empty.add_tie(read - 1, place);
-                            None
-                        }
-                        // Columns of no format are one problem of the file, not one of each row.
-                        Some(Err(why))
-                            if parser.format == DataFormat::Auto
-                                && unknown_columns.replace(why.clone()).as_ref() == Some(&why) =>
-                        {
-                            None
-                        }
-                        Some(line) => {
-                            let line = line.map(|it| (it, trimmed)).map_err(|why| at(&place, why));
-                            Some((place, line))
-                        }
-                    }
-                }
-            };
-            let failed = matches!(entry, Some((_, Err(_))));
-            waiting.extend(entry);
-            if failed || waiting.len() == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE {
-                collector.begin(&mut waiting)?;
-                bytes_waiting = 0;
+            let row = row.and_then(|row| with_prefix(row, source));
+            if let Ok(FileRow { columns, .. }) = &row {
+                let bytes: usize = columns.values().map(bytes_of).sum();
+                bytes_waiting += bytes;
+                bytes_read += bytes;
+                absent.see(columns);
+            }
+            let is_full = waiting.len() + 1 == ROWS_AT_ONCE || bytes_waiting > BYTES_AT_ONCE;
+            let ends_block = is_full || row.is_err();
+            waiting.push(row);
+            if let Some(parsing) = held.take_if(|_| ends_block) {
+                let (parsing, lines) = parsing.parse(take(&mut waiting))?;
+                (held, bytes_waiting) = (Some(parsing), 0);
+                collector.begin(lines)?;
             }
             Ok(if settings.rows_max == Some(read) { Next::Stop } else { Next::Row })
         });
         *rows_of_file = read - read_before;
+        let Some(held) = held else {
+            return Err(next.err().unwrap_or_else(|| BasicError::input("a template does not end")));
+        };
+        let lines;
+        (parsing, lines) = held.parse(waiting)?;
+        let empty_prompts = &mut parsing.empty_prompts;
         let next = next.and_then(|end| empty_prompts.end_file(*rows_of_file, end).map(|()| end));
         // An error of an earlier row is reported before the error that ended the reading.
-        ended = collector.encode(&mut waiting).and(next);
+        ended = collector.encode(lines).and(next);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
         match ended {
             Ok(Next::Row) => {}
@@ -281,12 +204,25 @@ fn tokenise(
             _ => break,
         }
     }
+    let Parsing {
+        mut parser, checks, unread, mut unused, empty_prompts, empty_answers: empty, ..
+    } = *parsing;
+    collector.unread.merge(unread);
     for name in checks.iter().flat_map(RowChecks::split_columns) {
         collector.unread.remove(&column_title(name));
     }
-    let expected = std::mem::take(&mut collector.expected);
+    let expected = take(&mut collector.expected);
     let RowCollector {
-        writer, stats, lost, unread, remarks, unmasked, verdicts, mut left_out, ..
+        writer,
+        stats,
+        lost,
+        unread,
+        remarks,
+        unmasked,
+        verdicts,
+        mut left_out,
+        shortened,
+        ..
     } = collector;
     if let Some(scan) = scan.as_mut().filter(|_| cut_set.is_some()) {
         scan.is_partial = true;
@@ -324,7 +260,7 @@ fn tokenise(
     }
     parser.warnings.extend(checks.iter().flat_map(RowChecks::notices));
     let absent = sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first));
-    let mut warnings = Vec::from_iter(absent.chain(std::mem::take(&mut parser.warnings)));
+    let mut warnings = Vec::from_iter(absent.chain(take(&mut parser.warnings)));
     warnings.extend(plain_text_of(&reader).and_then(|it| it.warning("sample_by:")));
     if shortened > 0 {
         warnings.extend(lower_limit_warning(source));
@@ -370,12 +306,6 @@ fn tokenise(
         shortened,
     };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
-}
-
-/// Returns the words for a column in a note.
-fn column_title(name: &str) -> String {
-    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
-    format!("column `{name}`")
 }
 
 /// Returns what the checks of the rows of one set must know of a run.
@@ -429,40 +359,4 @@ fn lower_limit_warning(source: RowSource<'_>) -> Option<Notice> {
             source.reading.length_remedy()
         ))
     })
-}
-
-/// Rows that are left out because an answer is empty, or because the two of a pair are equal.
-#[derive(Default)]
-struct EmptyAnswers {
-    rows: Vec<u64>,
-    first: Option<String>,
-    /// Number of the pairs among the rows.
-    ties: usize,
-    first_tie: Option<String>,
-}
-
-impl EmptyAnswers {
-    fn add(&mut self, row: u64, place: String) {
-        self.rows.push(row);
-        self.first.get_or_insert(place);
-    }
-
-    fn add_tie(&mut self, row: u64, place: String) {
-        self.rows.push(row);
-        self.ties += 1;
-        self.first_tie.get_or_insert(place);
-    }
-
-    fn note_of_ties(&self) -> Option<String> {
-        let first = self.first_tie.as_ref()?;
-        let ties = self.ties;
-        Some(format!(
-            "pairs whose `chosen` equals `rejected` are left out: {ties} (first: {first})"
-        ))
-    }
-
-    fn note(&self) -> Option<String> {
-        let (rows, first) = (self.rows.len() - self.ties, self.first.as_ref()?);
-        Some(format!("rows with an empty answer are left out: {rows} (first: {first})"))
-    }
 }

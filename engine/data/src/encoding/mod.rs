@@ -15,6 +15,7 @@ pub(crate) mod expected_columns;
 pub mod fewshot;
 pub(crate) mod left_out;
 pub(crate) mod load;
+mod parsing;
 pub mod prompt_id;
 pub(crate) mod remarks;
 mod row_images;

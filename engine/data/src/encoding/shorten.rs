@@ -1,18 +1,22 @@
 //! `shorten_prompts_to`: the search for the longest texts with which a row's prompt fits.
 //!
-//! Training, evaluation and generation all read their rows through [`read`]. The search sees only the
-//! prompt, so a row gets the same one with any answer, or without one.
+//! Training, evaluation and generation all shorten their rows through [`read`]. The search sees only the
+//! prompt, so a row gets the same one with any answer, or without one. Most rows of a file are short, which their
+//! tokens show anyway, so a file's rows wait for those as [`Unmeasured`].
+
+use std::sync::Arc;
 
 use fleetune_spec::recipe::RowLayout;
 use serde_json::{Map, Value};
 
+use super::encode::EncodedSample;
 use super::text::TextEncoder;
 use crate::chat::conversation::{Message, Role};
 use crate::chat::images::has_image;
 use crate::chat::question::Question;
-use crate::chat::template::PromptEnd;
+use crate::chat::template::{PromptEnd, sandbox};
 use crate::chat::tokenizer::Tokenizer;
-use crate::format::{Cut, Parser, Purpose, Sample, Uses};
+use crate::format::{Cut, Line, Parser, Purpose, Sample, Uses};
 use crate::rows::bytes_of;
 
 // Saved results rely on these numbers: others would give their rows other prompts.
@@ -25,6 +29,8 @@ const BYTES_PER_TOKEN: usize = 8;
 const TOKENS_PER_UNUSED: usize = 64;
 /// Steps that assume tokens to grow evenly with bytes. Later ones bisect.
 const INTERPOLATIONS: usize = 4;
+/// Tokens that a chat template may write only before an answer that is still to come, such as `<think>`.
+const OPENING_TOKENS_MAX: usize = 8;
 
 /// Returns the limit of a layout's prompts in tokens, if it has one.
 pub(super) fn tokens_max_of(layout: &RowLayout) -> Option<usize> {
@@ -48,6 +54,33 @@ pub(super) fn read(
     found.map(|_| uses)
 }
 
+/// A row that was read whole, and whose prompt may be too long.
+pub(crate) struct Unmeasured {
+    pub(super) shortener: Arc<Shortener>,
+    /// A parser in the state in which it has read the row.
+    pub(super) parser: Arc<Parser>,
+    pub(super) row: Map<String, Value>,
+    pub(super) purpose: Purpose,
+}
+
+impl Unmeasured {
+    /// Returns whether the tokens of the whole row's `first` sample show that its prompt fits.
+    pub(super) fn surely_fits(&self, first: &EncodedSample) -> bool {
+        let tokens = first.row.input_ids.len() + OPENING_TOKENS_MAX;
+        tokens <= self.shortener.tokens_max && !first.is_cut
+    }
+
+    /// Returns the line with a shortened prompt; `None` if the row stays whole.
+    pub(super) fn shortened(self) -> Result<Option<Line>, String> {
+        let Self { shortener, parser, row, purpose } = self;
+        sandbox::host(move || {
+            let mut parser = Parser::clone(&parser);
+            let uses = read(Some(&shortener), &mut parser, row, purpose, &mut |_| {})?;
+            Ok(uses.into_line().filter(|_| parser.cut.is_some()))
+        })?
+    }
+}
+
 /// Limit of prompts, with the tokenizer that counts.
 #[derive(Clone, Debug)]
 pub(super) struct Shortener {
@@ -65,6 +98,16 @@ struct Trial {
 impl Shortener {
     pub(super) fn new(tokenizer: &Tokenizer, tokens_max: usize) -> crate::Result<Self> {
         Ok(Self { encoder: TextEncoder::of_prompts(tokenizer)?, tokens_max })
+    }
+
+    /// Returns the limit of a text in the search's first trial.
+    fn first_bytes_max(&self) -> usize {
+        (self.tokens_max * BYTES_PER_TOKEN).max(TEXT_BYTES_MIN)
+    }
+
+    /// Returns whether that trial would cut no cell of a row. Only such a row may be tokenised whole.
+    pub(super) fn tries_whole(&self, row: &Map<String, Value>) -> bool {
+        row.values().all(|cell| bytes_of(cell) <= self.first_bytes_max())
     }
 
     /// Returns `None` if the prompt fits whole, or with no cut.
@@ -88,7 +131,7 @@ impl Shortener {
         };
         // A cell of megabytes is never tokenised whole, because the limit grows only while it fits.
         let cell_bytes = row.values().map(bytes_of).max().unwrap_or(0);
-        let mut bytes_max = (self.tokens_max * BYTES_PER_TOKEN).max(TEXT_BYTES_MIN);
+        let mut bytes_max = self.first_bytes_max();
         let mut long = measure(bytes_max)?;
         while long.tokens <= self.tokens_max {
             if bytes_max >= cell_bytes {
@@ -139,9 +182,16 @@ impl Shortener {
     }
 }
 
+/// Returns whether the prompt of a sample may have more tokens than the whole. The template of gpt-oss, for
+/// example, drops the reasoning before a tool's result once the final answer follows.
+pub(super) fn may_outgrow(sample: &Sample) -> bool {
+    let Sample::Chat { conversation, .. } = sample else { return false };
+    conversation.messages.iter().any(|it| it.role == Role::Tool)
+}
+
 /// Returns the part of a row before its answer. Bare text and token ids have none.
 fn question_of(uses: Uses) -> Option<Question> {
-    let line = uses.prompt.or(uses.example.flatten())?;
+    let line = uses.into_line()?;
     match line.samples.into_iter().next()? {
         Sample::Prompt(question) => Some(question),
         Sample::Text { prompt, .. } | Sample::Literal { prompt, is_written: true, .. } => {

@@ -10,9 +10,11 @@ use rayon::prelude::*;
 use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
 use super::prompt_id::{PromptId, PromptIds};
+use super::shorten::{Unmeasured, may_outgrow};
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
+use crate::rows::at;
 use crate::{BasicError, Result};
 
 /// Most lines that one thread tokenises together.
@@ -21,14 +23,35 @@ const LINES_AT_ONCE: usize = 32;
 /// Lines or their tokens, each with its place in a file.
 pub(crate) type Placed<T> = Vec<(String, Result<T>)>;
 
-/// A parsed line, with the prompt of its trimmed cells if that may be another.
-pub(crate) type Waiting = (Line, Option<PromptId>);
+/// A parsed line.
+pub(crate) struct Waiting {
+    pub(super) line: Line,
+    /// Prompt of its trimmed cells, if that may be another.
+    pub(super) trimmed: Option<PromptId>,
+    pub(super) length: PromptLength,
+}
+
+/// Relation of a line's prompt to `shorten_prompts_to`.
+pub(super) enum PromptLength {
+    Whole,
+    /// It is shortened to this limit.
+    Shortened(usize),
+    Unmeasured(Unmeasured),
+}
+
+/// A tokenised line.
+pub(crate) struct Finished {
+    pub(super) prompt: PromptIds,
+    pub(super) line: Tokenised,
+    /// Limit to which its prompt is shortened, if it is.
+    pub(super) shortened_to: Option<usize>,
+}
 
 /// Tokens of one line of a file. The further samples of a single example are its earlier turns.
 pub(crate) type Tokenised = Line<EncodedSample>;
 
 /// Lines that are being tokenised.
-pub(crate) struct Pending(JoinHandle<Placed<(PromptIds, Tokenised)>>);
+pub(crate) struct Pending(JoinHandle<Placed<Finished>>);
 
 impl Pending {
     /// Starts to tokenise lines. Text requires an `encoder`.
@@ -36,7 +59,7 @@ impl Pending {
         let at_once = (lines.len() / rayon::current_num_threads()).clamp(1, LINES_AT_ONCE);
         let work = move || {
             let groups = lines.into_par_iter().chunks(at_once);
-            groups.flat_map_iter(|lines| tokenised(lines, encoder.as_deref())).collect()
+            groups.flat_map_iter(|lines| finished(lines, encoder.as_deref())).collect()
         };
         let thread = thread::Builder::new().name("tokenise".into()).spawn(work);
         thread.map(Self).map_err(|e| {
@@ -45,7 +68,7 @@ impl Pending {
     }
 
     /// Returns the prompts and tokens of the lines, in order.
-    pub(crate) fn wait(self) -> Placed<(PromptIds, Tokenised)> {
+    pub(crate) fn wait(self) -> Placed<Finished> {
         self.0.join().unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
@@ -57,10 +80,49 @@ struct Parsed {
     chat: Option<Chat>,
 }
 
-fn tokenised(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<(PromptIds, Tokenised)> {
+/// Tokenises lines, and those again whose prompt must then be shortened.
+fn finished(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<Finished> {
+    let mut kept = Vec::with_capacity(lines.len());
+    let whole = Vec::from_iter(lines.into_iter().map(|(place, waiting)| {
+        let mut own = (PromptLength::Whole, None, false);
+        let line = waiting.map(|Waiting { line, trimmed, length }| {
+            own = (length, trimmed, may_outgrow(&line.samples[0]));
+            (line, trimmed)
+        });
+        kept.push(own);
+        (place, line)
+    }));
+    let finish = |((place, mut line), (length, trimmed, may_outgrow)): (
+        (String, Result<(PromptIds, Tokenised)>),
+        _,
+    )| {
+        let mut shortened_to = None;
+        match length {
+            PromptLength::Whole => {}
+            PromptLength::Shortened(tokens) => shortened_to = Some(tokens),
+            PromptLength::Unmeasured(row) => {
+                let fits = line.as_ref().is_ok_and(|(_, it)| row.surely_fits(&it.samples[0]));
+                let tokens = row.shortener.tokens_max;
+                let short = if may_outgrow || !fits { row.shortened() } else { Ok(None) };
+                if let Some(short) = short.transpose() {
+                    let short = short.map(|it| (it, trimmed)).map_err(|why| at(&place, why));
+                    line = tokenised(vec![(place.clone(), short)], encoder).remove(0).1;
+                    shortened_to = Some(tokens);
+                }
+            }
+        }
+        (place, line.map(|(prompt, line)| Finished { prompt, line, shortened_to }))
+    };
+    tokenised(whole, encoder).into_iter().zip(kept).map(finish).collect()
+}
+
+fn tokenised(
+    lines: Placed<(Line, Option<PromptId>)>,
+    encoder: Option<&Encoder>,
+) -> Placed<(PromptIds, Tokenised)> {
     let mut samples = Vec::with_capacity(lines.len());
     let mends_rows = encoder.is_some_and(|it| it.reading.rules().settings().mends_rows);
-    let mut take = |(line, trimmed): Waiting| {
+    let mut take = |(line, trimmed): (Line, Option<PromptId>)| {
         let written = PromptId::of(&line.samples[0]);
         let trimmed =
             trimmed.or_else(|| PromptId::unlisted(&line.samples[0]).filter(|_| mends_rows));

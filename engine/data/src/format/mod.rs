@@ -174,6 +174,11 @@ pub(super) struct Uses {
 }
 
 impl Uses {
+    /// Returns the prompt, or else the example.
+    pub(super) fn into_line(self) -> Option<Line> {
+        self.prompt.or(self.example.flatten())
+    }
+
     fn unasked(by_layout: bool) -> Self {
         Self { example: None, prompt: None, answer: None, by_layout, is_unasked: true }
     }
@@ -239,6 +244,11 @@ impl Parser {
     /// Returns whether the run has tools.
     pub(super) fn has_tools(&self) -> bool {
         self.shaper.tools.is_some()
+    }
+
+    /// Returns whether it has a `prompt_template` or a `completion_template`.
+    pub(super) fn has_templates(&self) -> bool {
+        self.templates.are_any()
     }
 
     /// Forgets the format and the layout of the previous file.

@@ -54,6 +54,10 @@ impl Templates {
         Ok(Self { compiled: [compile(Part::Prompt)?, compile(Part::Answer)?], cut: None })
     }
 
+    pub(super) fn are_any(&self) -> bool {
+        self.compiled.iter().any(Option::is_some)
+    }
+
     pub(super) fn with_cut(&self, cut: Option<Cut>) -> Self {
         Self { compiled: self.compiled.clone(), cut }
     }

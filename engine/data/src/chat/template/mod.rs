@@ -30,6 +30,7 @@ mod tags;
 mod tools;
 mod traits;
 mod turns;
+mod watch;
 mod workers;
 
 use std::io;

@@ -11,7 +11,7 @@ use minijinja::value::{Kwargs, Value};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State};
 
 use super::floats::Floats;
-use super::sandbox::Watch;
+use super::watch::Watch;
 use super::{generation, limits, python};
 use crate::{BasicError, Result};
 
@@ -27,7 +27,7 @@ const NAME: &str = "chat";
 pub(super) struct Program {
     env: Environment<'static>,
     /// File of the template, for error messages.
-    pub(super) place: String,
+    pub(super) place: Arc<str>,
     pub(super) marks_generation: bool,
     watch: Arc<Watch>,
 }
@@ -40,16 +40,17 @@ impl Program {
         names: &[(String, String)],
         watch: Arc<Watch>,
     ) -> Result<Self> {
+        let place = Arc::<str>::from(place);
         let refuse = |why: String| BasicError::input(format!("{place} {why}"));
         let (source, marks_generation) = generation::rewrite(source).map_err(refuse)?;
-        let env = watch.time(|| environment(source, names.to_vec()));
+        let env = watch.time(&place, || environment(source, names.to_vec()));
         let env = env.map_err(|e| to_error(&place, &e))?;
         Ok(Self { env, place, marks_generation, watch })
     }
 
     /// Renders the template with a context.
     pub(super) fn render(&self, context: Value) -> Result<String> {
-        self.watch.time(|| render(&self.env, context)).map_err(|stop| match stop {
+        self.watch.time(&self.place, || render(&self.env, context)).map_err(|stop| match stop {
             Stop::TooLong => self.refuse(format!(
                 "writes more than {} MiB for one conversation; it repeats itself, use another template",
                 OUTPUT_BYTES_MAX >> 20

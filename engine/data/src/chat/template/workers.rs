@@ -9,6 +9,8 @@ use std::{io, thread};
 
 use fleetune_system::process::ThreadClock;
 
+use super::watch::Runs;
+
 /// Enough for every template within the limits of [`super::limits`]; a test in [`super::program`] tries the worst.
 const STACK_BYTES: usize = 16 << 20;
 const THREADS_MAX: usize = 16;
@@ -20,6 +22,7 @@ type Work = Box<dyn FnOnce() + Send>;
 pub(super) struct Worker {
     works: Sender<Work>,
     clock: Option<ThreadClock>,
+    pub(super) runs: Arc<Runs>,
 }
 
 impl Worker {
@@ -29,11 +32,12 @@ impl Worker {
         thread::Builder::new().name("template".into()).stack_size(STACK_BYTES).spawn(
             move || {
                 // The receiver waits below.
-                let _ = identify.send(ThreadClock::of_this_thread());
+                let _ = identify.send((ThreadClock::of_this_thread(), Runs::of_this_thread()));
                 received.into_iter().for_each(|work| work());
             },
         )?;
-        Ok(Self { works, clock: identity.recv().map_err(io::Error::other)? })
+        let (clock, runs) = identity.recv().map_err(io::Error::other)?;
+        Ok(Self { works, clock, runs })
     }
 
     /// Starts `work`, which must not panic.
