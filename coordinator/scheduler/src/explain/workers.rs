@@ -67,7 +67,7 @@ impl ExplainContext<'_> {
                 }
                 None if self.outlook().wants(agent, job) => "other work gets it".into(),
                 None if state.limits_of_job(&job.spec).job_ms_max.is_some() => {
-                    "the job's steps have not shown that its limit of hours leaves time for workers"
+                    "it joins only if the job's steps show that its limit of hours leaves time for it"
                         .into()
                 }
                 None => "it is about to join, or other work gets it".into(),

@@ -188,6 +188,7 @@ fn tokenise(
         });
         *rows_of_file = read - read_before;
         let Some(held) = held else {
+            collector.encode(Vec::new())?;
             return Err(next.err().unwrap_or_else(|| BasicError::input("a template does not end")));
         };
         let lines;

@@ -129,7 +129,9 @@ impl Parsing {
         checks.see_cells(&columns);
         let trimmed = self.trimmed_prompt(&columns);
         let ParsingRules { purpose, shortener, .. } = &self.rules;
-        let whole = shortener.as_ref().filter(|it| it.tries_whole(&columns));
+        // A cut can make the two sides of a pair equal, which decides whether the row is used.
+        let may_be_pair = matches!(self.parser.format, DataFormat::Auto | DataFormat::Preference);
+        let whole = shortener.as_ref().filter(|it| !may_be_pair && it.tries_whole(&columns));
         let whole = whole.map(|it| (Arc::clone(it), columns.clone()));
         let at_once = shortener.as_deref().filter(|_| whole.is_none());
         let uses = shorten::read(at_once, &mut self.parser, columns, *purpose, &mut |name| {

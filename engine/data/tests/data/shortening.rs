@@ -169,3 +169,41 @@ fn a_row_whose_label_cannot_be_read_is_shortened_too() {
     assert!(asked(7).len() <= LIMIT);
     assert_eq!(asked(7), asked(1));
 }
+
+/// Loads rows of which only the first is read before the format of the file is known.
+fn load_all(bench: &Bench, all: &[Value], recipe: &Recipe) -> Dataset {
+    let lines = Vec::from_iter(all.iter().map(Value::to_string)).join("\n");
+    let (files, format) =
+        (DataFiles::from(bench.file("all.jsonl", lines)), format_of(bench, recipe));
+    let data =
+        RecipeData::new(&files, recipe, &spec(), Some(&format)).rows(RowRules::Current, None);
+    data.unwrap().train
+}
+
+#[test]
+fn rows_of_any_length_near_the_limit_get_the_prompts_of_an_evaluation() {
+    let (bench, recipe) = (Bench::new(), limited(TEMPLATE));
+    let reader = RowReader::of(&format_of(&bench, &recipe)).unwrap();
+    let row = |letters| json!({"subject": "Card", "body": "a b".repeat(letters), "team": "Yes"});
+    let all = Vec::from_iter((0..60).map(row));
+    let asked = Vec::from_iter(all.iter().map(|it| reader.read(it.as_object().unwrap()).unwrap()));
+    let dataset = load_all(&bench, &all, &recipe);
+    let expected = asked.iter().map(|it| ids(&bench, it.question.as_ref().unwrap()));
+    assert_eq!(prompts(&dataset), Vec::from_iter(expected));
+    let shortened = asked.iter().filter(|it| it.shortened_to.is_some()).count();
+    let note = format!("in {shortened} rows, the prompt is shortened");
+    assert!(
+        (2..58).contains(&shortened) && dataset.notes.join("\n").contains(&note),
+        "{shortened}"
+    );
+}
+
+#[test]
+fn a_pair_is_judged_by_its_shortened_prompts() {
+    let side = |middle: &str, answer: &str| {
+        json!([user(&[document(20), middle.into(), document(20)].concat()), assistant(answer)])
+    };
+    let pair = json!({"chosen": side("one", "Yes"), "rejected": side("two", "No")});
+    let dataset = load_all(&Bench::new(), &[pair.clone(), pair], &limited("task: dpo"));
+    assert_eq!(dataset.len(), 2);
+}

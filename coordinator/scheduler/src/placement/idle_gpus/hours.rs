@@ -33,7 +33,9 @@ impl ProjectedHours {
 /// Observation of one attempt of a training that has a limit.
 #[derive(Clone, Copy, Debug, Default)]
 struct Observed {
-    /// The first step that was seen since it last had workers, and the time.
+    /// The latest step; `None` while it has workers.
+    step_alone: Option<u64>,
+    /// The first step that it was seen to reach since then, and the time.
     alone_since: Option<(u64, u64)>,
     /// Time of a step on its own GPU.
     step_ms: Option<f64>,
@@ -41,12 +43,21 @@ struct Observed {
 }
 
 impl Observed {
+    /// Only a change of the step tells a time. The first step that a leader sees may be an old one, or that of an
+    /// earlier attempt.
     fn see(&mut self, step_alone: Option<u64>, now_ms: u64) {
-        self.alone_since = step_alone.map(|step| self.alone_since.unwrap_or((step, now_ms)));
-        if let Some((step, (first, since_ms))) = step_alone.zip(self.alone_since)
-            && step >= first + TIMED_STEPS_MIN
-        {
-            self.step_ms = Some(now_ms.saturating_sub(since_ms) as f64 / (step - first) as f64);
+        let before = std::mem::replace(&mut self.step_alone, step_alone);
+        let Some((before, step)) = before.zip(step_alone) else {
+            self.alone_since = None;
+            return;
+        };
+        match self.alone_since.filter(|_| step > before) {
+            _ if step == before => {}
+            None => self.alone_since = Some((step, now_ms)),
+            Some((first, since_ms)) if step >= first + TIMED_STEPS_MIN => {
+                self.step_ms = Some(now_ms.saturating_sub(since_ms) as f64 / (step - first) as f64);
+            }
+            Some(_) => {}
         }
     }
 }
@@ -73,5 +84,25 @@ impl Hours {
 
     pub(super) fn of(&self, job: &Job) -> ProjectedHours {
         self.0.get(&(job.id, job.attempt)).map(|it| it.projected).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the time of a step if the leader sees these steps, one each second.
+    fn step_ms(steps: &[u64]) -> Option<f64> {
+        let mut seen = Observed::default();
+        steps.iter().zip(0..).for_each(|(step, second)| seen.see(Some(*step), 1_000 * second));
+        seen.step_ms
+    }
+
+    #[test]
+    fn an_old_step_or_that_of_an_earlier_attempt_is_not_timed() {
+        assert_eq!(step_ms(&[100, 151, 151, 152, 152, 153, 153]), None);
+        assert_eq!(step_ms(&[100, 151, 151, 152, 152, 153, 153, 154, 154]), Some(2_000.0));
+        assert_eq!(step_ms(&[150, 150, 150, 101, 102, 103, 104]), Some(1_000.0));
+        assert_eq!(step_ms(&[100, 150, 101, 102, 103, 104]), Some(1_000.0));
     }
 }

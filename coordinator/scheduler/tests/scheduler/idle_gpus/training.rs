@@ -160,7 +160,7 @@ fn workers_after(it: &mut Simulation, id: JobId, steps: RangeInclusive<u64>) -> 
 fn workers_use_only_the_hours_that_a_job_can_spare() {
     // Alone, the ten steps take 100 s.
     for (limit_s, workers) in
-        [(1_000, [0, 0, 3, 3, 3, 3, 3, 3, 3]), (200, [0, 0, 3, 3, 3, 0, 0, 0, 0]), (110, [0; 9])]
+        [(1_000, [0, 0, 0, 3, 3, 3, 3, 3, 3]), (200, [0, 0, 0, 3, 3, 3, 0, 0, 0]), (110, [0; 9])]
     {
         let (mut it, id) = limited(limit_s);
         assert_eq!(workers_after(&mut it, id, 1..=9), workers, "{limit_s}");
@@ -171,16 +171,19 @@ fn workers_use_only_the_hours_that_a_job_can_spare() {
 
 #[test]
 fn a_later_attempt_and_a_new_leader_time_a_limited_job_again() {
-    let (mut it, id) = limited(1_000);
-    assert_eq!(workers_after(&mut it, id, 1..=3), [0, 0, 3]);
-    let agent = it.fleet.place(id).unwrap().to_owned();
-    it.lose(&agent);
-    it.lead();
-    assert!(it.workers(id).is_empty());
-    it.fleet.start(id);
-    assert_eq!(workers_after(&mut it, id, 4..=6), [0, 0, 2]);
-    it.elect();
-    assert_eq!(workers_after(&mut it, id, 7..=9), [0, 0, 2]);
+    for (loses_lead, workers) in [(true, 2), (false, 3)] {
+        let (mut it, id) = limited(1_000);
+        assert_eq!(workers_after(&mut it, id, 1..=4), [0, 0, 0, 3]);
+        if loses_lead {
+            let agent = it.fleet.place(id).unwrap().to_owned();
+            it.lose(&agent);
+            it.lead();
+            it.fleet.start(id);
+        } else {
+            it.elect();
+        }
+        assert_eq!(workers_after(&mut it, id, 5..=8), [0, 0, 0, workers]);
+    }
 }
 
 #[test]
