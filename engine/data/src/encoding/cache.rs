@@ -19,7 +19,7 @@ use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows, or
 /// another note beside them.
-const VERSION: u32 = 22;
+const VERSION: u32 = 23;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 

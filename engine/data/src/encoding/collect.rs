@@ -108,6 +108,10 @@ impl Unread {
         other.0.into_iter().for_each(|(name, place)| self.add(name, &place));
     }
 
+    pub(super) fn places_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.0.values_mut()
+    }
+
     pub(crate) fn remove(&mut self, name: &str) {
         self.0.remove(name);
     }

@@ -1,5 +1,6 @@
 //! Conversion of files to stored rows, in blocks of a few hundred rows.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::mem::take;
 use std::path::Path;
@@ -69,6 +70,39 @@ pub(crate) struct Note {
     pub(crate) unread: Unread,
     /// Number of rows whose prompt is shortened.
     pub(crate) shortened: u64,
+    /// The files, as the places of rows name them.
+    paths: Vec<String>,
+}
+
+impl Note {
+    /// Makes its places name the files of `source`. The cache also serves copies in other folders.
+    fn move_to(&mut self, source: RowSource<'_>) {
+        let earlier = std::mem::replace(&mut self.paths, paths_of(source));
+        let places = self.unread.places_mut().chain(&mut self.unmasked.first);
+        for text in self.notes.iter_mut().chain(places) {
+            *text = with_paths(text, &earlier, &self.paths);
+        }
+    }
+}
+
+fn paths_of(source: RowSource<'_>) -> Vec<String> {
+    source.sets.iter().flatten().map(|path| path.display().to_string()).collect()
+}
+
+/// Replaces each of the `earlier` paths in a text with its `present` one. One path can be a part of another.
+fn with_paths(mut text: &str, earlier: &[String], present: &[String]) -> String {
+    let mut moved = String::new();
+    loop {
+        let found =
+            earlier.iter().zip(present).filter_map(|(old, new)| Some((text.find(old)?, old, new)));
+        let Some((start, old, new)) =
+            found.min_by_key(|(start, old, _)| (*start, Reverse(old.len())))
+        else {
+            return moved + text;
+        };
+        moved.extend([&text[..start], new]);
+        text = &text[start + old.len()..];
+    }
 }
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
@@ -80,8 +114,9 @@ pub(crate) fn load(source: RowSource<'_>, cache: Option<&Path>) -> Result<Loaded
     };
     let key = cache::key(source)?;
     let path = folder.join(key.to_string());
-    if let Some((store, note)) = RowStore::open(&path) {
+    if let Some((store, mut note)) = RowStore::open::<Note>(&path) {
         cache::touch(&path);
+        note.move_to(source);
         return Ok(Loaded { store, note });
     }
     let loaded = tokenise(source, Some(&path), None)?;
@@ -238,7 +273,7 @@ fn tokenise(
         return Err(BasicError::Input(why));
     }
     if stats.rows == 0 {
-        let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
+        let names = paths_of(source);
         let why = match (stats.dropped, empty.rows.len()) {
             (0, 0) => format!("); {}", empty_prompts.note().as_deref().unwrap_or("give more data")),
             (0, _) if empty.ties > 0 => format!(
@@ -305,6 +340,7 @@ fn tokenise(
         unmasked,
         unread,
         shortened,
+        paths: paths_of(source),
     };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }

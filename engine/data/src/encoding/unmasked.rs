@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UnmaskedRows {
     rows: u64,
-    first: Option<String>,
+    pub(super) first: Option<String>,
 }
 
 impl UnmaskedRows {

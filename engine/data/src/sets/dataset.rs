@@ -275,6 +275,7 @@ impl Dataset {
             unmasked,
             unread,
             shortened,
+            ..
         } = note;
         let options = source.options.for_layout(&layout_of(settings));
         let codes = common_layout(settings, source.sets, reading.rules())?;

@@ -266,6 +266,21 @@ fn a_leak_is_reported_from_the_cache_too() {
 }
 
 #[test]
+fn notes_from_the_cache_name_the_files_that_are_read_now() {
+    let (copies, cache) = ([Bench::new(), Bench::new()], tempfile::tempdir().unwrap());
+    for bench in &copies {
+        let path =
+            bench.file("rows.jsonl", r#"{"instruction": "Why?", "output": "So.", "x": "y"}"#);
+        let sets = vec![vec![path.clone()]];
+        let files = DataFiles { sets, cache: Some(cache.path().into()), ..DataFiles::default() };
+        let loaded = Datasets::load(&files, &settings(""), Some(&bench.tokenizer), &spec(), 0);
+        let notes = loaded.unwrap().train.notes.join("\n");
+        assert!(notes.contains(&format!("in {}: line 1", path.display())), "{notes}");
+        assert_eq!(cache.path().read_dir().unwrap().count(), 1);
+    }
+}
+
+#[test]
 fn a_model_with_vision_needs_the_images_of_its_rows() {
     let bench = Bench::new();
     let fixture =
