@@ -27,7 +27,7 @@ fn reserved(fleet: &Fleet, job: JobId) -> f64 {
 
 /// Returns a result with this peak. `measured_batch` is the length of its rows, and the estimate for this
 /// length.
-fn took(peak_gib: f64, measured_batch: Option<(u64, f64)>) -> Report {
+pub(crate) fn took(peak_gib: f64, measured_batch: Option<(u64, f64)>) -> Report {
     let measured_batch = measured_batch.map(|(length, gib)| MeasuredBatch {
         rows: 8,
         tokens: 8 * length,

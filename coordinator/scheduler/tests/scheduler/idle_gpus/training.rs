@@ -9,7 +9,8 @@ use fleetune_scheduler::view;
 use fleetune_shared::{FailureKind, JobId, JobSpec, Limits, LinkServer, Offer, Work, WorkerLinks};
 
 use super::simulation::{Simulation, generation};
-use crate::scenario::{Fleet, gpu, name, needs, of, recipe};
+use crate::calibration::took;
+use crate::scenario::{Fleet, GIB, gpu, name, needs, of, recipe};
 
 /// Returns a GPU whose agent has a process of its own and `--share`.
 pub(crate) fn shared_gpu(gib: f64, agent: &str) -> Offer {
@@ -184,6 +185,28 @@ fn a_later_attempt_and_a_new_leader_time_a_limited_job_again() {
         }
         assert_eq!(workers_after(&mut it, id, 5..=8), [0, 0, 0, workers]);
     }
+}
+
+#[test]
+fn a_lead_corrects_estimates_but_lowers_them_only_without_workers() {
+    let job = || training("gradient_checkpointing: none\nmax_length: 1024");
+    // Returns the next reservation in hundredths of the estimate.
+    let next_reservation = |gpus: usize, peak_gib: f64| {
+        let mut it = equal_gpus(gpus);
+        for _ in 0..12 {
+            let id = it.fleet.submit(job());
+            it.lead();
+            it.fleet.start(id);
+            let agent = it.fleet.place(id).unwrap().to_owned();
+            it.fleet.report(id, 1, &agent, took(peak_gib, Some((1024, 4.0)))).reply.unwrap();
+        }
+        let id = it.fleet.submit(job());
+        it.lead();
+        (100 * it.fleet.job(id).lease().unwrap().vram_bytes.0 + GIB) / (6 * GIB)
+    };
+    let found =
+        [(1, 5.0), (2, 5.0), (1, 3.0), (2, 3.0)].map(|(gpus, gib)| next_reservation(gpus, gib));
+    assert_eq!(found, [127, 127, 77, 100]);
 }
 
 #[test]
