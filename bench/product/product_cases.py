@@ -191,8 +191,8 @@ REMOVAL = of(FLEET, """
     job remove 1 --yes
     pipeline remove chain --yes
     coordinator gc
-    agent resume {agent}
     agent pause {agent}
+    agent resume {agent}
 """)
 
 LEFT_OUT = {
