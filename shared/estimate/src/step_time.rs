@@ -31,7 +31,7 @@ pub fn token_seconds(model: &ModelSpec, device: Device, uses_int8: bool) -> f64 
     OPERATIONS * model.modules().iter().map(multiplied).sum::<f64>() / rate
 }
 
-/// Returns the seconds in which a trainer converts so many trained values.
+/// Returns the seconds that a trainer needs to serialise or deserialise `values` numbers of an adapter.
 #[must_use]
 pub fn conversion_seconds(values: u64) -> f64 {
     values as f64 / CONVERSION_RATE

@@ -38,7 +38,7 @@ pub(super) fn remove(
     }
 }
 
-/// Removes the unchanged keys of a sweep that only its earlier strategy takes. Returns their names.
+/// Removes the unchanged sweep keys that only the earlier strategy takes. Returns the names of the removed keys.
 fn remove_of_earlier_strategy(before: &RecipeKeys, keys: &mut Map<String, Value>) -> Vec<String> {
     let (Some(earlier), Some(Value::Object(sweep))) = (&before.sweep, keys.get_mut("sweep")) else {
         return Vec::new();

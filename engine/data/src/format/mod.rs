@@ -246,7 +246,7 @@ impl Parser {
         self.shaper.tools.is_some()
     }
 
-    /// Returns whether it has a `prompt_template` or a `completion_template`.
+    /// Returns whether the parser has a `prompt_template` or a `completion_template`.
     pub(super) fn has_templates(&self) -> bool {
         self.templates.are_any()
     }

@@ -137,7 +137,7 @@ impl Job {
         let family = lease.basis.family;
         let estimate_key = self.spec.estimate_key()?.text;
         let whole = match (end, self.spec.other_work(), measured.measured_batch) {
-            // Beside workers, a lead may never compute its largest pass.
+            // A lead that has workers may never compute its largest pass.
             _ if has_had_workers || self.is_grown_evaluation(lease) => None,
             (AttemptEnd::Finished, ..) if self.spec.kind().is_one_pass() => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))

@@ -18,11 +18,11 @@ const NO_THREAD: &str = "cannot run, because no thread can be started; free some
 const ENDLESS: &str = "does not end; use another template";
 const FAILS: &str = "makes the template engine fail; use another template";
 
-/// Runs trusted `work` on a thread for templates. Those that it renders then need no other thread, and waking one
-/// takes longer than rendering a row.
+/// Runs trusted `work` on a template thread, so that `work` renders templates without a second thread. Waking a
+/// thread takes longer than rendering a row.
 ///
 /// # Errors
-/// With a message if one of those templates does not end. `work` is then lost, with all that it owns.
+/// With a message if a template does not end. `work` is then lost, with all that it owns.
 pub(crate) fn host<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
