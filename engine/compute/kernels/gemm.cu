@@ -68,10 +68,18 @@ __device__ void multiply(Array out, unsigned rows, unsigned columns, Array adden
     }
 #pragma unroll
     for (unsigned i = 0; i < FAN; i++) {
+        unsigned r = share.row + 4 * (top + i / 4 * LANES) + i % 4;
+        if (r >= rows) return;
+        size_t start = share.offset + size_t{r} * columns;
+        auto column = [&](unsigned j) { return share.column + 4 * (side + j / 4 * LANES) + j % 4; };
+        // A row's loads precede its stores, as in `store_sums`.
+        if (addend.exists()) {
+#pragma unroll
+            for (unsigned j = 0; j < FAN; j++) sums[i][j] += column(j) < columns ? addend.load(start + column(j)) : 0.0f;
+        }
 #pragma unroll
         for (unsigned j = 0; j < FAN; j++) {
-            unsigned r = share.row + 4 * (top + i / 4 * LANES) + i % 4, q = share.column + 4 * (side + j / 4 * LANES) + j % 4;
-            if (r < rows && q < columns) store_sum(out, addend, share.offset + static_cast<size_t>(r) * columns + q, sums[i][j]);
+            if (column(j) < columns) out.store(start + column(j), sums[i][j]);
         }
     }
 }

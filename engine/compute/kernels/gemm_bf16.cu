@@ -174,19 +174,16 @@ __device__ void multiply(
             sums[i][j][n % 4] *= inverse(r + 16 * i + n % 4 / 2 * 8) * inverse(c + 8 * j + n % 2);
         }
     }
-    // With GATED, the sums take the place of the factors in shared memory.
-    Tile<WIDTH> result{stages};
-    if constexpr (GATED) wait_for_copies<0>(), __syncthreads();
-    each_pair(sums, share.row + top, share.column + side, [&](unsigned r, unsigned c, float x, float y) {
-        if (GATED) result.eight(r - share.row, (c - share.column) / 8).at[lane % 4] = packed(x, y);
-        if (GATED || r >= rows || c >= columns) return;
-        size_t at = share.offset + static_cast<size_t>(r) * columns + c;
-        store_sums(out, addend, at, x * scale, y * scale, c + 1 < columns);
-    });
     if constexpr (GATED) {
+        // The sums take the place of the factors in shared memory.
         static_assert(HEIGHT == 128 && HEIGHT * WIDTH <= STAGES * STAGE);
+        Tile<WIDTH> result{stages};
+        wait_for_copies<0>(), __syncthreads();
+        each_pair(sums, top, side, [&](unsigned r, unsigned c, float x, float y) { result.eight(r, c / 8).at[lane % 4] = packed(x, y); });
         __syncthreads();
         epilogue.finish(result, share.row, share.column, rows, columns);
+    } else {
+        store_sums(out, addend, share.offset, rows, columns, sums, share.row + top, share.column + side, scale);
     }
 }
 

@@ -118,14 +118,35 @@ __device__ __forceinline__ void each_pair(const float (&sums)[DOWN][4][4], unsig
     }
 }
 
-// Stores `x` at index `at` of a result, and `y` after it if the row `has_both`. A result in bf16 has both, and no addend.
-__device__ __forceinline__ void store_sums(Array out, Array addend, size_t at, float x, float y, bool has_both) {
-    if (out.dtype == BF16) {
-        out.store_pair(at, packed(x, y));
-    } else {
-        Array numbers{out.data, F32}, terms{addend.data, F32};
-        store_sum(numbers, terms, at, x);
-        if (has_both) store_sum(numbers, terms, at + 1, y);
+// Stores `scale` times a warp's sums, plus `addend`, in a result of [rows, columns] that begins at index `offset`. A result
+// in bf16 has an even number of columns, and no addend.
+template <unsigned DOWN>
+__device__ __forceinline__ void store_sums(
+    Array out, Array addend, size_t offset, unsigned rows, unsigned columns, const float (&sums)[DOWN][4][4], unsigned row,
+    unsigned column, float scale
+) {
+    unsigned lane = threadIdx.x % WARP, left = column + lane % 4 * 2;
+#pragma unroll
+    for (unsigned half = 0; half < 2 * DOWN; half++) {
+        unsigned r = row + 8 * half + lane / 4;
+        if (r >= rows) return;
+        size_t start = offset + size_t{r} * columns + left;
+        // The thread has eight elements of this row, in pairs that are eight columns apart.
+        auto right = [](unsigned n) { return n / 2 * 8 + n % 2; };
+        float x[8];
+#pragma unroll
+        for (unsigned n = 0; n < 8; n++) x[n] = sums[half / 2][n / 2][half % 2 * 2 + n % 2] * scale;
+        // The addend may be `out`, so the compiler moves no load before a store. A row's loads overlap, because they come first.
+        if (addend.exists()) {
+#pragma unroll
+            for (unsigned n = 0; n < 8; n++) x[n] += left + right(n) < columns ? addend.as<float>()[start + right(n)] : 0.0f;
+        }
+#pragma unroll
+        for (unsigned n = 0; n < 8; n++) {
+            if (left + right(n) >= columns) continue;
+            if (out.dtype != BF16) out.as<float>()[start + right(n)] = x[n];
+            else if (n % 2 == 0) out.store_pair(start + right(n), packed(x[n], x[n + 1]));
+        }
     }
 }
 

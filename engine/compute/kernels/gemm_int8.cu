@@ -94,9 +94,7 @@ extern "C" __global__ __launch_bounds__(256, 2) void gemm_nt_int8(
     Product low = Product::of(c, c_stride, m, m_stride, rank, m_scale);
     if (m_transposed != 0) block.add_low_rank<true>(sums, low);
     else block.add_low_rank<false>(sums, low);
-    each_pair(sums, row, column, [&](unsigned r, unsigned q, float x, float y) {
-        if (r < rows && q < columns) store_sums(out, addend, size_t{r} * columns + q, x, y, q + 1 < columns);
-    });
+    store_sums(out, addend, 0, rows, columns, sums, row, column, 1.0f);
 }
 
 // The twin of gemm_nt_int8, for any `out` and `addend`. It uses neither tensor cores nor shared memory. A block computes
