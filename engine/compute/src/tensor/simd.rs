@@ -14,16 +14,20 @@ pub(crate) enum SimdLevel {
     Baseline,
 }
 
-/// Returns the highest level that kernels may use.
+/// Returns the highest level that kernels may use. Each tile of a product asks.
 #[cfg(target_arch = "x86_64")]
+#[inline]
 pub(crate) fn level() -> SimdLevel {
-    if crate::isa::has_features!("avx512f", "avx512bw", "avx512dq", "avx512vl") {
-        SimdLevel::Avx512
-    } else if crate::isa::has_features!("avx2") {
-        SimdLevel::Avx2
-    } else {
-        SimdLevel::Baseline
-    }
+    static LEVEL: std::sync::LazyLock<SimdLevel> = std::sync::LazyLock::new(|| {
+        if crate::isa::has_features!("avx512f", "avx512bw", "avx512dq", "avx512vl") {
+            SimdLevel::Avx512
+        } else if crate::isa::has_features!("avx2") {
+            SimdLevel::Avx2
+        } else {
+            SimdLevel::Baseline
+        }
+    });
+    *LEVEL
 }
 
 /// Compiles one function for every `SimdLevel`. Generic parameters are in brackets after its name.
