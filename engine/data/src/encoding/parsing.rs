@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 
 use super::collect::Unread;
 use super::empty_prompts::EmptyPrompts;
-use super::prompt_id::{PromptId, with_trimmed_cells};
 use super::shorten::{self, Shortener, Unmeasured};
 use super::tokenised::{Placed, PromptLength, Waiting};
 use crate::Result;
@@ -89,6 +88,7 @@ impl Parsing {
         mut self: Box<Self>,
         rows: Vec<Result<FileRow>>,
     ) -> Result<(Box<Self>, Placed<Waiting>)> {
+        self.unused_parser.recoding = self.parser.recoding.clone();
         let renders = self.parser.has_templates() || self.rules.shortener.is_some();
         let reached = Arc::new(Mutex::new(String::new()));
         let place = Arc::clone(&reached);
@@ -127,21 +127,33 @@ impl Parsing {
             columns.retain(|name, cell| !self.rules.flags.has(name, cell));
         }
         checks.see_cells(&columns);
-        let trimmed = self.trimmed_prompt(&columns);
         let ParsingRules { purpose, shortener, .. } = &self.rules;
-        // A cut can make the two sides of a pair equal, which decides whether the row is used.
-        let may_be_pair = matches!(self.parser.format, DataFormat::Auto | DataFormat::Preference);
-        let whole = shortener.as_ref().filter(|it| !may_be_pair && it.tries_whole(&columns));
+        let whole = shortener.as_ref().filter(|it| it.tries_whole(&columns));
         let whole = whole.map(|it| (Arc::clone(it), columns.clone()));
         let at_once = shortener.as_deref().filter(|_| whole.is_none());
+        let mut trimmed = shorten::trimmed_prompt(at_once, &self.unused_parser, &columns, *purpose);
         let uses = shorten::read(at_once, &mut self.parser, columns, *purpose, &mut |name| {
             if !is_id_column(name) {
                 self.unread.add(column_title(name), &place);
             }
         });
         let shortened_to = self.parser.cut.and(at_once).map(|it| it.tokens_max);
+        let mut length = shortened_to.map_or(PromptLength::Whole, PromptLength::Shortened);
         let is_unasked = uses.as_ref().is_ok_and(|uses| uses.is_unasked);
-        let line = uses.map(|uses| uses.into_line());
+        let mut line = uses.map(|uses| uses.into_line());
+        if let (Some((shortener, row)), Ok(Some(whole))) = (whole, &line) {
+            let tokens = shortener.tokens_max;
+            let row = self.unmeasured(shortener, row, whole);
+            if !shorten::may_become_tie(whole) {
+                length = PromptLength::Unmeasured(row);
+            } else if let Some(short) = row.shortened().transpose() {
+                length = PromptLength::Shortened(tokens);
+                (line, trimmed) = match short {
+                    Ok((short, trimmed)) => (Ok(Some(short)), trimmed),
+                    Err(why) => (Err(why), None),
+                };
+            }
+        }
         if let Ok(Some(line)) = &line
             && !self.checks[self.file.set].end_row(line, take(&mut self.parser.findings), &place)
         {
@@ -160,10 +172,6 @@ impl Parsing {
                 if self.parser.format == DataFormat::Auto
                     && self.file.unknown_columns.replace(why.clone()).as_ref() == Some(&why) => {}
             Some(line) => {
-                let length = match whole {
-                    Some((shortener, row)) => self.unmeasured(shortener, row),
-                    None => shortened_to.map_or(PromptLength::Whole, PromptLength::Shortened),
-                };
                 let line = line.map(|line| Waiting { line, trimmed, length });
                 let line = line.map_err(|why| at(&place, why));
                 return Some((place, line));
@@ -172,26 +180,18 @@ impl Parsing {
         None
     }
 
-    /// Keeps the row that has just been read, until its tokens are known.
-    fn unmeasured(&mut self, shortener: Arc<Shortener>, row: Map<String, Value>) -> PromptLength {
+    /// Keeps the row that has just been read as the line `whole`, until its tokens are known.
+    fn unmeasured(
+        &mut self,
+        shortener: Arc<Shortener>,
+        row: Map<String, Value>,
+        whole: &Line,
+    ) -> Unmeasured {
         let copy = self.file.copy.take().filter(|it| it.format == self.parser.format);
         let parser = copy.unwrap_or_else(|| Arc::new(self.parser.clone()));
         self.file.copy = Some(Arc::clone(&parser));
-        PromptLength::Unmeasured(Unmeasured { shortener, parser, row, purpose: self.rules.purpose })
-    }
-
-    /// Returns the prompt of a row without the white space around its cells, if it has any.
-    fn trimmed_prompt(&self, columns: &Map<String, Value>) -> Option<PromptId> {
-        let row =
-            self.parser.rules.settings().mends_rows.then(|| with_trimmed_cells(columns))??;
-        // Another parser reads it, so that the notes count each row once.
-        let mut other = self.unused_parser.clone();
-        other.recoding = self.parser.recoding.clone();
-        let ParsingRules { purpose, shortener, .. } = &self.rules;
-        let uses = shorten::read(shortener.as_deref(), &mut other, row, *purpose, &mut |_| {});
-        let line = uses.ok()?.into_line()?;
-        let sample = line.samples.first()?;
-        Some(PromptId::unlisted(sample).unwrap_or_else(|| PromptId::of(sample)))
+        let may_outgrow = whole.samples.first().is_some_and(shorten::may_outgrow);
+        Unmeasured { shortener, parser, row, purpose: self.rules.purpose, may_outgrow }
     }
 }
 

@@ -10,6 +10,7 @@ use fleetune_spec::recipe::RowLayout;
 use serde_json::{Map, Value};
 
 use super::encode::EncodedSample;
+use super::prompt_id::{PromptId, with_trimmed_cells};
 use super::text::TextEncoder;
 use crate::chat::conversation::{Message, Role};
 use crate::chat::images::has_image;
@@ -54,6 +55,20 @@ pub(super) fn read(
     found.map(|_| uses)
 }
 
+/// Returns the prompt of a row without the white space around its cells, if the row has such space.
+pub(super) fn trimmed_prompt(
+    shortener: Option<&Shortener>,
+    parser: &Parser,
+    row: &Map<String, Value>,
+    purpose: Purpose,
+) -> Option<PromptId> {
+    let row = parser.rules.settings().mends_rows.then(|| with_trimmed_cells(row))??;
+    // A copy of the parser reads the row, so that the notes count each row once.
+    let line = read(shortener, &mut parser.clone(), row, purpose, &mut |_| {}).ok()?.into_line()?;
+    let sample = line.samples.first()?;
+    Some(PromptId::unlisted(sample).unwrap_or_else(|| PromptId::of(sample)))
+}
+
 /// A row that was read whole, and whose prompt may be too long.
 pub(crate) struct Unmeasured {
     pub(super) shortener: Arc<Shortener>,
@@ -61,22 +76,25 @@ pub(crate) struct Unmeasured {
     pub(super) parser: Arc<Parser>,
     pub(super) row: Map<String, Value>,
     pub(super) purpose: Purpose,
+    /// See [`may_outgrow`].
+    pub(super) may_outgrow: bool,
 }
 
 impl Unmeasured {
     /// Returns whether the tokens of the whole row's `first` sample show that its prompt fits.
     pub(super) fn surely_fits(&self, first: &EncodedSample) -> bool {
         let tokens = first.row.input_ids.len() + OPENING_TOKENS_MAX;
-        tokens <= self.shortener.tokens_max && !first.is_cut
+        tokens <= self.shortener.tokens_max && !first.is_cut && !self.may_outgrow
     }
 
-    /// Returns the line with a shortened prompt; `None` if the row stays whole.
-    pub(super) fn shortened(self) -> Result<Option<Line>, String> {
-        let Self { shortener, parser, row, purpose } = self;
+    /// Returns the line with a shortened prompt, and its [`trimmed_prompt`]; `None` if the row stays whole.
+    pub(super) fn shortened(self) -> Result<Option<(Line, Option<PromptId>)>, String> {
+        let Self { shortener, parser, row, purpose, .. } = self;
         sandbox::host(move || {
-            let mut parser = Parser::clone(&parser);
-            let uses = read(Some(&shortener), &mut parser, row, purpose, &mut |_| {})?;
-            Ok(uses.into_line().filter(|_| parser.cut.is_some()))
+            let mut reader = Parser::clone(&parser);
+            let uses = read(Some(&shortener), &mut reader, row.clone(), purpose, &mut |_| {})?;
+            let line = uses.into_line().filter(|_| reader.cut.is_some());
+            Ok(line.map(|it| (it, trimmed_prompt(Some(&shortener), &parser, &row, purpose))))
         })?
     }
 }
@@ -187,6 +205,19 @@ impl Shortener {
 pub(super) fn may_outgrow(sample: &Sample) -> bool {
     let Sample::Chat { conversation, .. } = sample else { return false };
     conversation.messages.iter().any(|it| it.role == Role::Tool)
+}
+
+/// Returns whether a cut may make the two sides of a pair equal, which decides whether the row is used. For
+/// example, two whole conversations may differ only in the middle of their questions.
+pub(super) fn may_become_tie(line: &Line) -> bool {
+    let has_cut_text = |sample: &Sample| match sample {
+        Sample::Chat { conversation, completion_from } => {
+            let mut answer = conversation.messages.iter().skip(completion_from.unwrap_or(0));
+            answer.any(|it| matches!(it.role, Role::User | Role::Tool))
+        }
+        _ => false,
+    };
+    line.samples.len() > 1 && line.samples.iter().any(has_cut_text)
 }
 
 /// Returns the part of a row before its answer. Bare text and token ids have none.

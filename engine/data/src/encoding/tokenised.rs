@@ -10,7 +10,7 @@ use rayon::prelude::*;
 use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
 use super::prompt_id::{PromptId, PromptIds};
-use super::shorten::{Unmeasured, may_outgrow};
+use super::shorten::Unmeasured;
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
@@ -82,20 +82,14 @@ struct Parsed {
 
 /// Tokenises lines, and those again whose prompt must then be shortened.
 fn finished(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<Finished> {
-    let mut kept = Vec::with_capacity(lines.len());
-    let whole = Vec::from_iter(lines.into_iter().map(|(place, waiting)| {
-        let mut own = (PromptLength::Whole, None, false);
-        let line = waiting.map(|Waiting { line, trimmed, length }| {
-            own = (length, trimmed, may_outgrow(&line.samples[0]));
-            (line, trimmed)
-        });
-        kept.push(own);
-        (place, line)
-    }));
-    let finish = |((place, mut line), (length, trimmed, may_outgrow)): (
-        (String, Result<(PromptIds, Tokenised)>),
-        _,
-    )| {
+    let (whole, lengths): (Vec<_>, Vec<_>) = lines
+        .into_iter()
+        .map(|(place, waiting)| match waiting {
+            Ok(Waiting { line, trimmed, length }) => ((place, Ok((line, trimmed))), length),
+            Err(error) => ((place, Err(error)), PromptLength::Whole),
+        })
+        .unzip();
+    let finish = |((place, mut line), length): ((String, Result<(PromptIds, Tokenised)>), _)| {
         let mut shortened_to = None;
         match length {
             PromptLength::Whole => {}
@@ -103,9 +97,8 @@ fn finished(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<Finishe
             PromptLength::Unmeasured(row) => {
                 let fits = line.as_ref().is_ok_and(|(_, it)| row.surely_fits(&it.samples[0]));
                 let tokens = row.shortener.tokens_max;
-                let short = if may_outgrow || !fits { row.shortened() } else { Ok(None) };
-                if let Some(short) = short.transpose() {
-                    let short = short.map(|it| (it, trimmed)).map_err(|why| at(&place, why));
+                if !fits && let Some(short) = row.shortened().transpose() {
+                    let short = short.map_err(|why| at(&place, why));
                     line = tokenised(vec![(place.clone(), short)], encoder).remove(0).1;
                     shortened_to = Some(tokens);
                 }
@@ -113,7 +106,7 @@ fn finished(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<Finishe
         }
         (place, line.map(|(prompt, line)| Finished { prompt, line, shortened_to }))
     };
-    tokenised(whole, encoder).into_iter().zip(kept).map(finish).collect()
+    tokenised(whole, encoder).into_iter().zip(lengths).map(finish).collect()
 }
 
 fn tokenised(
