@@ -75,6 +75,8 @@ pub(crate) struct Views<'a> {
     pub(crate) coordinator: &'a Coordinator,
     pub(crate) caller: &'a Caller,
     state: State,
+    /// Index of a log entry that `state` contains.
+    applied: u64,
     liveness: Arc<Liveness>,
     retention: OnceLock<Option<Box<Retention>>>,
     ends: OnceLock<Arc<ExpectedEnds>>,
@@ -104,6 +106,7 @@ pub(crate) async fn read_again<T: Send + 'static>(
 
 impl<'a> Views<'a> {
     pub(crate) fn new(coordinator: &'a Coordinator, caller: &'a Caller) -> Self {
+        let applied = coordinator.node.applied();
         let mut state = coordinator.state(State::clone);
         if !caller.is_admin() {
             // The last error of an agent in backoff is that of somebody's job.
@@ -114,6 +117,7 @@ impl<'a> Views<'a> {
             coordinator,
             caller,
             state,
+            applied,
             liveness,
             retention: OnceLock::new(),
             ends: OnceLock::new(),
@@ -143,7 +147,8 @@ impl<'a> Views<'a> {
             let step_of = |id: JobId| self.coordinator.journal.latest(id).map(|it| it.step);
             let now_ms = self.coordinator.clock.now_ms();
             let forecast = || expected_ends(&self.state, &self.liveness, &step_of, now_ms);
-            self.coordinator.ends.get(ForecastSubjects::of(&self.state), now_ms, forecast)
+            let subjects = ForecastSubjects::of(&self.state);
+            self.coordinator.ends.get(subjects, self.applied, now_ms, forecast)
         })
     }
 
