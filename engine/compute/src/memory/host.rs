@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::{CURRENT, ON_HOST, PEAK};
+use super::{HEAP, ON_HOST};
 
 /// Bytes of the heap that are not counted while this value exists. Drop it after their owner.
 #[derive(Debug, Default)]
@@ -14,9 +14,9 @@ impl HostBytes {
     ///
     /// Allocations of other threads in that time are taken for those of `work`.
     pub fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        let (before, peak) = (CURRENT.load(Relaxed), PEAK.load(Relaxed));
+        let (before, peak) = (HEAP.current(), HEAP.peak());
         let result = work();
-        self.set((self.0.load(Relaxed) + CURRENT.load(Relaxed)).saturating_sub(before), peak);
+        self.set((self.0.load(Relaxed) + HEAP.current()).saturating_sub(before), peak);
         result
     }
 
@@ -24,13 +24,13 @@ impl HostBytes {
     fn set(&self, bytes: usize, peak: usize) {
         let earlier = self.0.swap(bytes, Relaxed);
         ON_HOST.fetch_add(bytes, Relaxed);
-        PEAK.store((peak + bytes).saturating_sub(earlier).max(CURRENT.load(Relaxed)), Relaxed);
+        HEAP.set_peak((peak + bytes).saturating_sub(earlier));
         ON_HOST.fetch_sub(earlier, Relaxed);
     }
 }
 
 impl Drop for HostBytes {
     fn drop(&mut self) {
-        self.set(0, PEAK.load(Relaxed));
+        self.set(0, HEAP.peak());
     }
 }

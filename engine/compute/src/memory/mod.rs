@@ -14,6 +14,7 @@
 //! ```
 
 mod blocks;
+mod count;
 mod gpu;
 pub mod host;
 mod huge;
@@ -26,13 +27,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use fleetune_basics::ByteSize;
 
 pub(crate) use self::blocks::prefault;
+use self::count::Count;
 pub use self::gpu::{Counter, set_counter};
 pub(crate) use self::huge::HugeBytes;
 use crate::{EngineError, Result};
 
-static CURRENT: AtomicUsize = AtomicUsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
-/// Part of both that belongs to a [`host::HostBytes`].
+static HEAP: Count = Count::new();
+/// Part of the heap and of its peak that belongs to a [`host::HostBytes`].
 static ON_HOST: AtomicUsize = AtomicUsize::new(0);
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
@@ -66,13 +67,6 @@ fn pooled(change: isize) -> bool {
     SYSTEM_ALLOCATIONS.try_update(Relaxed, Relaxed, count).is_err()
 }
 
-fn record_allocation(bytes: usize) {
-    let now = CURRENT.fetch_add(bytes, Relaxed) + bytes;
-    if now > PEAK.load(Relaxed) {
-        PEAK.fetch_max(now, Relaxed);
-    }
-}
-
 /// Returns whether an allocation gets its own block if blocks are pooled.
 fn is_large(layout: Layout) -> bool {
     layout.size() >= LARGE && layout.align() <= fleetune_system::memory::page_bytes()
@@ -87,16 +81,16 @@ fn cache_aligned(layout: Layout) -> Layout {
 }
 
 fn allocate_block(bytes: usize, zeroed: bool) -> *mut u8 {
-    let peak = PEAK.load(Relaxed);
+    let peak = HEAP.peak();
     // Slightly more than the peak, so that an allocation at the peak does not free the blocks the
     // next ones need.
-    let spare = (peak + peak / 64).saturating_sub(CURRENT.load(Relaxed) + bytes);
+    let spare = (peak + peak / 64).saturating_sub(HEAP.current() + bytes);
     blocks::allocate(bytes, zeroed, spare).map_or(ptr::null_mut(), NonNull::as_ptr)
 }
 
 fn counted(pointer: *mut u8, bytes: usize) -> *mut u8 {
     if !pointer.is_null() {
-        record_allocation(bytes);
+        HEAP.add(bytes);
     }
     pointer
 }
@@ -130,7 +124,7 @@ unsafe impl GlobalAlloc for TrackingAllocator {
             // SAFETY: `pointer` was allocated by `System` with the same adjusted layout.
             _ => unsafe { System.dealloc(pointer, cache_aligned(layout)) },
         }
-        CURRENT.fetch_sub(layout.size(), Relaxed);
+        HEAP.subtract(layout.size());
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
@@ -157,8 +151,8 @@ unsafe impl GlobalAlloc for TrackingAllocator {
             },
         };
         if !moved.is_null() {
-            record_allocation(bytes);
-            CURRENT.fetch_sub(layout.size(), Relaxed);
+            HEAP.add(bytes);
+            HEAP.subtract(layout.size());
         }
         moved
     }
@@ -170,14 +164,14 @@ pub struct TrackedBytes(usize);
 
 impl TrackedBytes {
     pub fn of(bytes: usize) -> Self {
-        record_allocation(bytes);
+        HEAP.add(bytes);
         Self(bytes)
     }
 }
 
 impl Drop for TrackedBytes {
     fn drop(&mut self) {
-        CURRENT.fetch_sub(self.0, Relaxed);
+        HEAP.subtract(self.0);
     }
 }
 
@@ -200,20 +194,20 @@ impl Drop for RetainBlocks {
     }
 }
 
-fn without_host(bytes: &AtomicUsize) -> u64 {
-    bytes.load(Relaxed).saturating_sub(ON_HOST.load(Relaxed)) as u64
+fn without_host(bytes: usize) -> u64 {
+    bytes.saturating_sub(ON_HOST.load(Relaxed)) as u64
 }
 
 /// Returns the bytes in use.
 #[must_use]
 pub fn current() -> ByteSize {
-    ByteSize(gpu::counter().map_or(without_host(&CURRENT), |gpu| gpu.current()))
+    ByteSize(gpu::counter().map_or(without_host(HEAP.current()), |gpu| gpu.current()))
 }
 
 /// Returns the peak use since the start or the last [`reset_peak`].
 #[must_use]
 pub fn peak() -> ByteSize {
-    ByteSize(gpu::counter().map_or(without_host(&PEAK), |gpu| gpu.peak()))
+    ByteSize(gpu::counter().map_or(without_host(HEAP.peak()), |gpu| gpu.peak()))
 }
 
 /// Returns the peak resident memory of this process since its start, mapped files included, if the
@@ -225,7 +219,7 @@ pub fn resident_peak() -> Option<ByteSize> {
 
 /// Resets the peak to the current use.
 pub fn reset_peak() {
-    PEAK.store(CURRENT.load(Relaxed), Relaxed);
+    HEAP.set_peak(0);
     if let Some(gpu) = gpu::counter() {
         gpu.reset_peak();
     }
