@@ -4,6 +4,7 @@ use fleetune_spec::Notice;
 use fleetune_spec::recipe::{DataSettings, Prompting, RowLayout};
 use serde_json::{Map, Value};
 use std::path::Path;
+use std::sync::Arc;
 
 use super::example::{DEFAULTS, Example};
 use super::shorten::{self, Shortener};
@@ -11,7 +12,7 @@ use crate::chat::call_text::CallText;
 use crate::chat::conversation::{Message, Role};
 use crate::chat::model_format::ModelFormat;
 use crate::chat::question::Question;
-use crate::chat::template::json_answer;
+use crate::chat::template::{json_answer, sandbox};
 use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::format::checks::Finding;
@@ -60,7 +61,7 @@ pub struct RowReader {
     has_template: bool,
     /// `true` if text prompts stay plain only by a guess.
     guesses_style: bool,
-    shortener: Option<Shortener>,
+    shortener: Option<Arc<Shortener>>,
     flags: RowFlags,
 }
 
@@ -79,7 +80,7 @@ impl RowReader {
         let mut parser =
             reader.parser.with_specials_of(Some(tokenizer)).with_tools(format.tools())?;
         parser.call_text = format.call_text();
-        Ok(Self { parser, guesses_style, shortener, ..reader })
+        Ok(Self { parser, guesses_style, shortener: shortener.map(Arc::new), ..reader })
     }
 
     /// Returns a reader that knows no special tokens, and shortens no prompt.
@@ -193,11 +194,17 @@ impl RowReader {
     }
 
     fn read_as(&self, row: &Map<String, Value>, purpose: Purpose) -> Result<AskedRow, String> {
-        let mut unread = Vec::new();
-        let mut parser = self.parser.clone();
-        let shortener = self.shortener.as_ref();
-        let mut report = |name: &str| unread.push(name.to_owned());
-        let uses = shorten::read(shortener, &mut parser, row.clone(), purpose, &mut report);
+        let (mut parser, shortener, own) =
+            (self.parser.clone(), self.shortener.clone(), row.clone());
+        let read = move || {
+            let mut unread = Vec::new();
+            let mut report = |name: &str| unread.push(name.to_owned());
+            let uses = shorten::read(shortener.as_deref(), &mut parser, own, purpose, &mut report);
+            (parser, uses, unread)
+        };
+        let shortener = self.shortener.as_deref();
+        let (mut parser, uses, unread) =
+            if shorten::renders(shortener, &self.parser) { sandbox::host(read)? } else { read() };
         let shortened_to = parser.cut.and(shortener).map(|it| it.tokens_max);
         if self.guesses_style && parser.styles().has_plain() {
             parser.warnings.insert(Notice::warning(

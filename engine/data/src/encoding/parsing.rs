@@ -89,7 +89,7 @@ impl Parsing {
         rows: Vec<Result<FileRow>>,
     ) -> Result<(Box<Self>, Placed<Waiting>)> {
         self.unused_parser.recoding = self.parser.recoding.clone();
-        let renders = self.parser.has_templates() || self.rules.shortener.is_some();
+        let renders = shorten::renders(self.rules.shortener.as_deref(), &self.parser);
         let reached = Arc::new(Mutex::new(String::new()));
         let place = Arc::clone(&reached);
         let work = move || {

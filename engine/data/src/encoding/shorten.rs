@@ -55,6 +55,11 @@ pub(super) fn read(
     found.map(|_| uses)
 }
 
+/// Returns whether [`read`] renders any template.
+pub(super) fn renders(shortener: Option<&Shortener>, parser: &Parser) -> bool {
+    shortener.is_some() || parser.has_templates()
+}
+
 /// Returns the prompt of a row without the white space around its cells, if the row has such space.
 pub(super) fn trimmed_prompt(
     shortener: Option<&Shortener>,

@@ -222,7 +222,8 @@ fn check_width(
     if fits && found == expected {
         return Ok(());
     }
-    let mut why = format!("{found} cells, expected {expected} as in line {line}; ");
+    let cells = if found == 1 { "cell" } else { "cells" };
+    let mut why = format!("{found} {cells}, expected {expected} as in line {line}; ");
     why += if dialect.is_unquoted {
         "with `dataset_quoting: false`, no cell can have delimiters or line breaks"
     } else {

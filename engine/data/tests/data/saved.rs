@@ -131,7 +131,7 @@ fn what_has_no_single_meaning_is_refused_by_line() {
         ("\"say \\\"hi\\\", go\",b\n", "line 2: cell 1 opens a quotation mark, and the next one"),
         ("a,b\r\n\"c\r\nd\",e\r\nf,g,h\r\n", "line 5: 3 cells, expected 2 as in line 1"),
         ("a,b\nc,d,\n", "line 3: 3 cells, expected 2 as in line 1"),
-        ("a,b\nrest of b\n", "line 3: 1 cells, expected 2 as in line 1"),
+        ("a,b\nrest of b\n", "line 3: 1 cell, expected 2 as in line 1"),
         (&",".repeat(20_000), "line 2: more than 16384 cells"),
     ] {
         let error = read(&bench.file("a.csv", format!("prompt,completion\n{text}"))).unwrap_err();

@@ -1,5 +1,8 @@
 //! `shorten_prompts_to` gives a row one prompt in training, evaluation and generation.
 
+use std::collections::HashSet;
+
+use fleetune_data::sets::overlap::{RowIds, trained_ids};
 use fleetune_data::{
     ChatTemplate, Dataset, IGNORED, ModelFormat, Question, RecipeData, RowReader, RowRules,
 };
@@ -206,4 +209,26 @@ fn a_pair_is_judged_by_its_shortened_prompts() {
     let pair = json!({"chosen": side("one", "Yes"), "rejected": side("two", "No")});
     let dataset = load_all(&Bench::new(), &[pair.clone(), pair], &limited("task: dpo"));
     assert_eq!(dataset.len(), 2);
+}
+
+#[test]
+fn a_pair_that_differs_only_in_the_removed_text_is_a_tie() {
+    let side = |middle: &str| {
+        json!([user(&[document(20), middle.into(), document(20)].concat()), assistant("Yes")])
+    };
+    let tie = json!({"chosen": side("one"), "rejected": side("two")});
+    let pair = json!({"prompt": [user("Calm?")], "chosen": "Yes", "rejected": "No"});
+    let dataset = load_all(&Bench::new(), &[pair, tie], &limited("task: dpo"));
+    assert_eq!(dataset.len(), 1);
+    assert!(dataset.notes.join("\n").contains("equals `rejected` are left out: 1"));
+}
+
+#[test]
+fn a_padded_row_has_the_shortened_prompt_of_its_clean_twin() {
+    let (bench, recipe) = (Bench::new(), limited(TEMPLATE));
+    let row = |words, pad: &str| json!({"subject": format!("{pad}Card"), "body": document(words) + pad, "team": "Yes"});
+    let clean = load_all(&bench, &[row(1, ""), row(60, "")], &recipe);
+    let padded = load_all(&bench, &[row(1, "  "), row(60, "  ")], &recipe);
+    let trained = HashSet::<_>::from_iter(trained_ids(&padded));
+    assert_eq!(RowIds::of(&clean).are_trained(|id| trained.contains(&id)), [true, true]);
 }
