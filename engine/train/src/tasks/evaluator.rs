@@ -521,7 +521,7 @@ impl<'a> Evaluator<'a> {
             },
             limits: *limits,
             allocation: Allocation::AtOnceOnGpu,
-            choice_tokens: limits.context_tokens,
+            pass_tokens: limits.context_tokens,
             cache: self.base_cache.as_ref().filter(|_| adapter.is_none()),
             tools: self.options.toolbox.as_ref(),
             columns: tasks.survey.environment_columns(),

@@ -389,7 +389,7 @@ impl TrainingTasks {
             settings: &self.settings,
             limits: self.limits,
             allocation: Allocation::AtOnce,
-            choice_tokens: 0,
+            pass_tokens: 0,
             cache,
             tools: self.tools.as_ref(),
             columns: &self.columns,

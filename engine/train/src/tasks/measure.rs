@@ -10,7 +10,7 @@ use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::End;
 use fleetune_model::decode::driver::Allocation;
-use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
+use fleetune_model::generate::{AdaptedModel, Likelihood, Response, Settings, TextCodec};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::DecodeLimits;
 
@@ -30,6 +30,8 @@ use crate::step_source::Halt;
 pub(super) const PHASE: &str = "evaluating tasks";
 /// Name of the second evaluation, of the base.
 pub(super) const BASE_PHASE: &str = "evaluating the base";
+/// Most short rows between two reports of progress.
+const ROWS_TOGETHER_MAX: usize = 64;
 
 /// Generated answer to a task.
 pub(super) struct Answered {
@@ -63,8 +65,8 @@ pub(super) struct Measurement<'a> {
     pub(super) has_probability: bool,
     pub(super) limits: DecodeLimits,
     pub(super) allocation: Allocation,
-    /// Tokens up to which the choices of a row share a pass; 0 gives each its own.
-    pub(super) choice_tokens: usize,
+    /// Tokens up to which short rows, or the choices of a row, share a pass; 0 gives each its own.
+    pub(super) pass_tokens: usize,
     /// Answers and likelihoods that these weights have given in earlier runs.
     pub(super) cache: Option<&'a ResultCache>,
     /// Tools that the model can call. Answers with tools are not cached, since their results can change.
@@ -107,24 +109,34 @@ impl Measurement<'_> {
         let entry = cache.map(|it| it.answers(key_of_rows(measured().map(|(_, it)| it.1))));
         let _claim = entry.as_ref().map(|it| it.claim(|| advance(0))).transpose()?;
         let cached = entry.as_ref().and_then(|it| it.read_likelihoods());
-        let mut all = Vec::new();
-        for (index, (task, (texts, rows))) in measured().enumerate() {
+        let (groups, mut all) = (Vec::from_iter(measured()), Vec::new());
+        while let rest @ [(first, _), ..] = &groups[all.len()..] {
+            let count = measured_together(rest.iter().map(|it| it.1.1), self.pass_tokens);
+            let together = || rest[..count].iter().map(|it| it.1);
             let found = match &cached {
-                Some(cached) => cached[index].clone(),
-                None => self
-                    .weights
-                    .log_likelihoods(rows, self.choice_tokens)
-                    .map_err(at(&task.item))?,
+                Some(cached) => cached[all.len()..][..count].to_vec(),
+                None => self.likelihoods(together().map(|it| it.1)).map_err(at(&first.item))?,
             };
-            scores.count_texts(texts, &found);
-            all.push(found);
+            together().zip(&found).for_each(|((texts, _), found)| scores.count_texts(texts, found));
+            all.extend(found);
             memory::check()?;
-            advance(1)?;
+            advance(count)?;
         }
         if let (Some(entry), None) = (entry, cached) {
             entry.write_likelihoods(&all);
         }
         Ok(answers)
+    }
+
+    /// Returns the likelihoods of each group of rows.
+    fn likelihoods<'r>(
+        &self,
+        groups: impl Iterator<Item = &'r [TokenRow]>,
+    ) -> Result<Vec<Vec<Likelihood>>> {
+        let groups = Vec::from_iter(groups);
+        let mut found =
+            self.weights.log_likelihoods(&groups.concat(), self.pass_tokens)?.into_iter();
+        Ok(groups.iter().map(|rows| found.by_ref().take(rows.len()).collect()).collect())
     }
 
     fn answers(
@@ -288,6 +300,16 @@ impl Measurement<'_> {
         }
         key
     }
+}
+
+/// Returns how many of the first groups of rows are measured together: the short single rows, or else one group. A
+/// pass of a few tokens takes as long as reading the weights.
+fn measured_together<'a>(
+    groups: impl Iterator<Item = &'a [TokenRow]>,
+    pass_tokens: usize,
+) -> usize {
+    let is_short = |rows: &&[TokenRow]| matches!(rows, [row] if row.input_ids.len() < pass_tokens && row.image_runs().is_empty());
+    groups.take(ROWS_TOGETHER_MAX).take_while(is_short).count().max(1)
 }
 
 /// Hashes all but the weights that decides the likelihoods of some rows.

@@ -341,3 +341,16 @@ fn examples_are_written_as_in_training_and_their_empty_line_cuts_no_right_answer
         assert_eq!(is_refused, style == "plain", "{template}");
     }
 }
+
+#[test]
+fn short_rows_that_share_a_pass_have_the_loss_of_their_own_passes() {
+    let loss = |texts: [&str; 5]| {
+        let rows = texts.map(|text| json!({"text": text}));
+        Evaluated::of(None, &rows, json!({})).score("loss").unwrap()
+    };
+    let (first, second) = ("the sea is calm. ".repeat(9), "we sail at dawn. ".repeat(9));
+    // A long row leaves no room for a neighbour in its pass.
+    let apart = loss(["the sea", &first, "the sail", &second, "a ship"]);
+    let together = loss([&first, &second, "the sea", "the sail", "a ship"]);
+    assert!((together - apart).abs() < 1e-5, "{together} {apart}");
+}
