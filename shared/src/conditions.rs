@@ -62,20 +62,27 @@ pub struct Difference {
 #[must_use]
 pub fn differences(scores: &[&Conditions]) -> Vec<Difference> {
     let mut found = Vec::new();
-    for aspect in BTreeSet::from_iter(scores.iter().flat_map(|it| it.keys())) {
-        let conditions = || scores.iter().map(|it| it.get(aspect));
-        let exact = Vec::from_iter(conditions().map(|it| it?.exact.clone()));
-        let rough = Vec::from_iter(conditions().map(|it| it?.rough.clone()));
-        let lacks_exact = conditions().flatten().any(|it| it.exact.is_none() && it.rough.is_some());
-        if differ(&exact) && *aspect == Aspect::Options {
-            // An option that all scores also have as a setting is compared there, in parts.
-            let is_setting =
-                |it: &Difference| scores.iter().all(|all| all.contains_key(&it.aspect));
-            found.extend(by_keys(&exact).into_iter().filter(|it| !is_setting(it)));
-        } else if differ(&exact) {
-            found.push(Difference { aspect: aspect.clone(), is_exact: true, values: exact });
-        } else if lacks_exact && differ(&rough) {
-            found.push(Difference { aspect: aspect.clone(), is_exact: false, values: rough });
+    let mut aspects = BTreeSet::new();
+    aspects.extend(scores.iter().flat_map(|it| it.keys()));
+    for aspect in aspects {
+        let conditions = Vec::from_iter(scores.iter().map(|it| it.get(aspect)));
+        let exact = || conditions.iter().map(|it| it.as_ref()?.exact.as_ref());
+        let rough = || conditions.iter().map(|it| it.as_ref()?.rough.as_ref());
+        let lacks_exact =
+            conditions.iter().flatten().any(|it| it.exact.is_none() && it.rough.is_some());
+        if differ(exact()) {
+            let values = Vec::from_iter(exact().map(Option::<&Value>::cloned));
+            if *aspect == Aspect::Options {
+                // An option that all scores also have as a setting is compared there, in parts.
+                let is_setting =
+                    |it: &Difference| scores.iter().all(|all| all.contains_key(&it.aspect));
+                found.extend(by_keys(&values).into_iter().filter(|it| !is_setting(it)));
+            } else {
+                found.push(Difference { aspect: aspect.clone(), is_exact: true, values });
+            }
+        } else if lacks_exact && differ(rough()) {
+            let values = rough().map(Option::<&Value>::cloned).collect();
+            found.push(Difference { aspect: aspect.clone(), is_exact: false, values });
         }
     }
     found
@@ -94,8 +101,8 @@ pub fn differing_settings(difference: &Difference, scores: &[&Conditions]) -> Ve
     aspects.into_iter().filter_map(name).collect()
 }
 
-fn differ(values: &[Option<Value>]) -> bool {
-    let mut known = values.iter().flatten();
+fn differ<'a>(values: impl Iterator<Item = Option<&'a Value>>) -> bool {
+    let mut known = values.flatten();
     known.next().is_some_and(|first| known.any(|other| other != first))
 }
 
@@ -108,7 +115,11 @@ fn by_keys(objects: &[Option<Value>]) -> Vec<Difference> {
         let is_exact = !values.iter().flatten().any(Value::is_object);
         Difference { aspect: Aspect::Setting(key.clone()), is_exact, values }
     };
-    BTreeSet::from_iter(keys).into_iter().map(of_key).filter(|it| differ(&it.values)).collect()
+    BTreeSet::from_iter(keys)
+        .into_iter()
+        .map(of_key)
+        .filter(|it| differ(it.values.iter().map(Option::as_ref)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(crate) fn comparison(
     let (mut runs, mut private, mut others) = (Vec::new(), Vec::new(), Vec::new());
     let mut contents = Contents::new();
     for id in ids {
-        let Some(job) = views.job(id) else {
+        let Some(job) = views.unchecked_job(id) else {
             views.state().job(id).ok_or(Refusal::UnknownJob(id))?;
             private.push(id);
             continue;

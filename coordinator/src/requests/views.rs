@@ -189,16 +189,19 @@ impl<'a> Views<'a> {
         self.coordinator.checks.of(job, &self.coordinator.blobs, &self.coordinator.journal)
     }
 
-    /// Completes a job's view, also with the check of the job's result and whether that is being served.
-    fn whole_job(&self, job: &Job, mut view: JobView) -> JobView {
+    /// Completes a job's view, but for the check of its result, which reads all its steps.
+    fn unchecked_view(&self, job: &Job, mut view: JobView) -> JobView {
         if self.hides_secrets_of(&job.spec.user) {
             secrets::hide_in_job(job, &mut view);
         }
         complete_job!(self, job, view);
-        view.check = self.check_of(job).map(Box::new);
         let in_use = self.coordinator.servers.models_in_use();
         view.served = in_use.is_served(&self.state, &ModelOrigin::Job(job.id));
         view
+    }
+
+    fn with_check(&self, job: &Job, view: JobView) -> JobView {
+        JobView { check: self.check_of(job).map(Box::new), ..view }
     }
 
     /// Returns the last value of the metric that will choose the result of a running job.
@@ -209,6 +212,11 @@ impl<'a> Views<'a> {
 
     /// Returns a job with all details, if the caller may read it.
     pub(crate) fn job(&self, id: JobId) -> Option<JobView> {
+        Some(self.with_check(self.state.job(id)?, self.unchecked_job(id)?))
+    }
+
+    /// Does the same as [`Self::job`], without the check of the job's result.
+    pub(super) fn unchecked_job(&self, id: JobId) -> Option<JobView> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view =
             view::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
@@ -217,7 +225,7 @@ impl<'a> Views<'a> {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
             view.waiting = waiting.or(view.waiting);
         }
-        let mut view = self.whole_job(job, view);
+        let mut view = self.unchecked_view(job, view);
         if job.is_final() {
             let rules = self.retention.get_or_init(|| self.coordinator.retention().map(Box::new));
             view.retention = rules.as_ref().and_then(|it| it.of(job)).map(Box::new);
@@ -236,9 +244,11 @@ impl<'a> Views<'a> {
         for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
             self.coordinator.journal.add_progress(job);
         }
-        jobs.into_iter()
-            .filter_map(|view| Some(self.whole_job(self.state.job(view.id)?, view)))
-            .collect()
+        let complete = |view: JobView| {
+            let job = self.state.job(view.id)?;
+            Some(self.with_check(job, self.unchecked_view(job, view)))
+        };
+        jobs.into_iter().filter_map(complete).collect()
     }
 
     /// Returns one page of the jobs that match a filter. Only an admin, or a filter with `shared`, gets
