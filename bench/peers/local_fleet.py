@@ -41,6 +41,9 @@ class Fleet:
             sys.exit(f"error: {' '.join(done.args)}: {process.reason(done.stdout, done.stderr)}")
         return done.stdout
 
+    def last_job(self) -> int:
+        return int(json.loads(self.run("job", "show", "last"))["id"])
+
     def file_of(self, recipe: dict[str, Any]) -> Path:
         path = self.home / "recipe.json"
         path.write_text(json.dumps(recipe))
@@ -51,6 +54,15 @@ class Fleet:
         command = ["taskset", "--cpu-list", ",".join(map(str, cores)), *map(str, (self.program, *words))]
         with (self.home / "log").open("a") as log:
             self.processes[name] = subprocess.Popen(command, env=self.environment(), stdout=log, stderr=log)
+
+    def stop(self, name: str) -> None:
+        running = self.processes.pop(name)
+        running.terminate()
+        running.wait()
+
+    def start_agent(self, name: str, cores: list[int], *flags: object) -> None:
+        own = ("--name", name, "--device", "cpu", "--vram", "10GiB", "--data-dir", self.home / name)
+        self.start(name, cores, "agent", "--join", f"http://{self.address}", *own, *flags)
 
     def start_up(self, cores: list[int]) -> None:
         """Starts the coordinator with the first agent."""
@@ -64,6 +76,12 @@ class Fleet:
             time.sleep(0.1)
 
 
+def free_port(port: int = 0) -> int:
+    """Returns `port` if it is free. Port 0 selects a free one."""
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        return int(listener.getsockname()[1])
+
+
 def shares(agents: int) -> list[list[int]]:
     """Divides the cores among agents."""
     cores = sorted(os.sched_getaffinity(0))
@@ -75,8 +93,7 @@ def shares(agents: int) -> list[list[int]]:
 @contextmanager
 def started(program: Path, port: int, cores: list[list[int]] | None = None) -> Iterator[Fleet]:
     """Runs a fleet with an agent on each list of `cores`, or one on all. Yields it once they have joined. Port 0 selects a free one."""
-    with socket.create_server(("127.0.0.1", port)) as listener:
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port(port)}"
     first, *others = cores or shares(1)
     with tempfile.TemporaryDirectory() as home:
         fleet = Fleet(program, Path(home), address)
@@ -84,12 +101,9 @@ def started(program: Path, port: int, cores: list[list[int]] | None = None) -> I
             fleet.start_up(first)
             fleet.wait_for_agents(1)
             for number, own in enumerate(others, 2):
-                name = f"agent-{number}"
-                flags = ("--name", name, "--device", "cpu", "--vram", "10GiB", "--data-dir", fleet.home / name)
-                fleet.start(name, own, "agent", "--join", f"http://{address}", *flags)
+                fleet.start_agent(f"agent-{number}", own)
             fleet.wait_for_agents(1 + len(others))
             yield fleet
         finally:
-            for running in reversed(fleet.processes.values()):
-                running.terminate()
-                running.wait()
+            for name in reversed(list(fleet.processes)):
+                fleet.stop(name)

@@ -46,9 +46,8 @@ def write_rows(folder: Path, size: int) -> None:
     write_table(folder / "pairs.csv", ["instruction", "chosen", "rejected"], pairs)
 
 
-def write_model(source: Path, folder: Path, size: int) -> None:
+def write_model(source: Path, folder: Path, layers: int) -> None:
     """Copies the first layers of a model."""
-    layers = LAYERS * size
     folder.mkdir()
     for path in source.glob("*.json"):
         shutil.copyfile(path, folder / path.name)
@@ -75,6 +74,7 @@ def write_recipes(folder: Path) -> None:
     rates = {"learning_rate": {"min": 1e-5, "max": 1e-3}}
     files: dict[str, Json] = {
         "short.json": short,
+        "stored.json": short | {"model_name_or_path": "tiny", "max_steps": 100, "eval_steps": 10, "per_device_train_batch_size": 1},
         "small-sweep.json": short | {"name": "small", "sweep": {"parameters": {"learning_rate": [1e-4, 1e-3]}}},
         "large-sweep.json": short | {"sweep": {"strategy": "random", "max_trials": JOBS, "parameters": rates}},
         "pipeline.json": {"name": "chain", "stages": {"sft": {"recipe": "short.json"}, "score": {"eval": "fixed.csv", "of": "sft"}}},

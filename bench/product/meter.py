@@ -1,5 +1,6 @@
 """Measurements of commands, requests and waiting processes, with the work that they cause in a local fleet."""
 
+import json
 import os
 import re
 import resource
@@ -17,9 +18,10 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "peers"))
 import process
-from local_fleet import Fleet, started
+from local_fleet import Fleet
 
 IDLE_SECONDS = 10
+FIRST_STEP_SECONDS_MAX = 300
 
 
 @dataclass
@@ -92,6 +94,32 @@ class Meter:
 
         return self.with_servers(work)
 
+    def await_step(self, job: int) -> str:
+        """Waits until a job has reported a step. Returns the message of a failure."""
+        metrics, deadline = self.fleet.home / f"data/coordinator/jobs/{job}.metrics.jsonl", time.monotonic() + FIRST_STEP_SECONDS_MAX
+        while not (metrics.exists() and metrics.stat().st_size):
+            if time.monotonic() > deadline:
+                return "no step has ended"
+            time.sleep(0.01)
+        return ""
+
+    def first_step(self, line: str, agent: str) -> Cost:
+        """Submits a training, measures the fleet from the assignment to the end of the first step, and cancels the job."""
+        self.fleet.run("agent", "pause", agent)
+        self.fleet.run(*shlex.split(line))
+        job = self.fleet.last_job()
+
+        def work() -> Cost:
+            self.fleet.run("agent", "resume", agent)
+            failure = self.await_step(job)
+            return Cost(0, time.time(), peak_mib(self.servers[0]), failure)
+
+        cost = self.with_servers(work)
+        self.fleet.run("job", "cancel", job)
+        self.fleet.attempt("job", "wait", job)
+        cost.seconds -= json.loads(self.fleet.run("job", "show", job))["attempts"][0]["started_ms"] / 1000
+        return cost
+
     def request(self, url: str, key: str, body: bytes | None, server: int) -> Cost:
         """Sends a request, and reads its answer. The peak is that of the `server` since its start."""
 
@@ -117,13 +145,6 @@ class Meter:
                 yield child.pid
             finally:
                 child.terminate()
-
-
-@contextmanager
-def metered(program: Path) -> Iterator[Meter]:
-    """Runs a new fleet."""
-    with started(program, 0) as fleet:
-        yield Meter(fleet, [fleet.processes["up"].pid])
 
 
 def idle(processes: dict[str, int]) -> dict[str, Cost]:

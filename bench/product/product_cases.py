@@ -1,23 +1,26 @@
 """The commands and requests of the benchmark in their order, and the commands that it leaves out."""
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import floors
 from inputs import JOBS, LAYERS, ROWS, TEST_ROWS
 
 
 class Input(NamedTuple):
-    """What grows tenfold, and the file that a command must read at least once."""
+    """What grows tenfold, and the work on a file that a command cannot avoid."""
 
     usual: str
     file: str | None = None
+    floor: Callable[[Path], float] = floors.hashing
 
 
 NONE = Input("")
-LABELS, ANSWERS, PAIRS = (Input(f"{ROWS:,} rows", f"{name}.csv") for name in ("labels", "answers", "pairs"))
+LABELS, ANSWERS, PAIRS = (Input(f"{ROWS:,} rows", f"{name}.csv", floors.tokenising) for name in ("labels", "answers", "pairs"))
 WEIGHTS = Input(f"{LAYERS} layers", "model/model.safetensors")
-TESTED = Input(f"{TEST_ROWS} rows", "small/model.safetensors")
+TESTED = Input(f"{TEST_ROWS} rows", "test.csv", floors.forward_pass)
 FLEET = Input(f"{JOBS:,} jobs")
 
 
@@ -82,19 +85,45 @@ LOCAL = [
     """),
 ]
 
-# The agent runs these. The first job finds an empty cache, and the second follows it.
+# The agent runs these. The job `{first}` finds an empty cache, and `{second}` follows it.
 TRAINING = of(WEIGHTS, """
     submit short.json --wait
-    job clone 1 --set seed=1 --wait
+    job clone {first} --set seed=1 --wait
     sweep small-sweep.json --wait
     sweep extend small --set learning_rate=[3e-4] --wait
-    adapters pull 1 --out pulled
-    model register 1 nouns --alias prod
-    model register 2 nouns
+    adapters pull {first} --out pulled
+    model register {first} nouns --alias prod
+    model register {second} nouns
+    model promote nouns@2 staging --no-worse-on fixed.csv
     pipeline pipeline.json --wait
 """)
 
-# The agent is paused, and the sweeps `large-N` wait. `{waiting}` is their first trial.
+LONG = "submit short.json --set model_name_or_path=small --set max_steps=10000"
+# The last job is `LONG`, and has taken a step.
+STOPS = of(FLEET, """
+    job stop last
+    job wait last
+    job resume last
+    job cancel last
+""")
+
+# Trials of `init`'s recipe with a step of one row. The agent has their model, and for the second it has run the first.
+TRIAL = "submit labels.yaml --set model_name_or_path=small --set per_device_train_batch_size=1"
+STARTS = {
+    Case("assignment to the first step, with the files", LABELS): TRIAL,
+    Case("assignment to the first step, after a sibling", LABELS): f"{TRIAL} --set learning_rate=1e-4",
+}
+
+# The agent `spare` takes bookings.
+BOOKINGS = of(FLEET, """
+    book 1h
+    booking wait 1
+    booking show 1
+    booking cancel 1
+""")
+REMOVE_AGENT = Case("agent remove spare", FLEET)
+
+# The agent is paused. Beside the ended jobs, as many trials of the sweeps `large-N` are to come. `{waiting}` is the first.
 QUEUED = of(FLEET, """
     whoami
     env
@@ -117,18 +146,19 @@ QUEUED = of(FLEET, """
     job show {waiting}
     job explain {waiting}
     job explain {last}
-    job logs 1
+    job logs {first}
     job metrics 1
     job plot 1 2 --out jobs.svg
     job wait 1
-    job tag 1 kept
-    job note 1 first
+    job tag {first} kept
+    job note {first} first
     job priority {waiting} 1
     job cancel {last}
     job retry {last}
     submit short.json
     compare 1 2
-    compare 1-{last}
+    compare stored
+    compare 1-{three_tenths}
     sweep list
     sweep show large-0
     sweep logs small
@@ -147,6 +177,9 @@ QUEUED = of(FLEET, """
     model list
     model show nouns
     model alias nouns@2 prod
+    token create --user other
+    token list
+    job share {first} --with other
     python -c 'import fleetune; fleetune.Fleet().jobs()'
     python -c 'import fleetune; fleetune.Fleet().job(1).metrics()'
     python -c 'import fleetune; fleetune.Fleet().plan("short.json")'
@@ -163,7 +196,7 @@ ROUTES = of(FLEET, """
     GET /api/jobs
     GET /api/jobs/1
     GET /api/jobs/{waiting}
-    GET /api/compare?sweep=large-0
+    GET /api/compare?sweep=stored
     GET /api/sweeps
     GET /api/sweeps/large-0
     GET /api/results
@@ -184,27 +217,35 @@ SERVE = "serve run --listen 127.0.0.1:{port} --api-key {key} --no-fleet"
 WAITING = ["job wait {waiting}", "sweep wait large-0", "top"]
 
 REMOVAL = of(FLEET, """
+    job cancel {waiting}
+    sweep retry large-0
     sweep cancel large-0
     sweep remove large-0 --yes
     model remove nouns@1 --yes
-    adapters remove 2 --yes
-    job remove 1 --yes
+    adapters remove {second} --yes
+    job remove {first} --yes
     pipeline remove chain --yes
+    pipeline pipeline.json --name stopped
+    pipeline stop stopped
+    pipeline pipeline.json --name cancelled
+    pipeline cancel cancelled
+    sweep small-sweep.json --name stopped-sweep
+    sweep stop stopped-sweep
+    model transfer nouns other
     coordinator gc
     agent pause {agent}
     agent resume {agent}
+    token revoke --user other
+    login {address} --token {token}
+    logout
 """)
 
 LEFT_OUT = {
     "the process of `up` holds it": ["coordinator", "agent"],
-    "it changes the machine or its login": ["service install", "service uninstall", "service status", "service logs", "login", "logout"],
-    "it needs a fleet with tokens and several users": ["token create", "token list", "token revoke", "job share", "model transfer"],
-    "it needs several coordinators, or a lost agent": ["coordinator remove", "coordinator transfer", "coordinator recover", "agent remove"],
-    "it needs an agent that takes bookings": ["book", "booking show", "booking wait", "booking cancel"],
+    "it changes the machine": ["service install", "service uninstall", "service status", "service logs"],
+    "it needs several coordinators, whose elections `just bench-cluster` measures": ["coordinator remove", "coordinator transfer", "coordinator recover"],
     "it needs Slurm": ["autoscale slurm"],
-    "it waits for trainings or evaluations, which other rows measure": [
-        "demo", "job stop", "job resume", "sweep stop", "sweep retry", "pipeline stop", "pipeline cancel", "model promote",
-    ],
+    "it is a script of commands that have rows": ["demo"],
     "it is a measurement itself": ["bench", "selftest"],
     "`bench/loop` measures it": ["loop"],
 }
@@ -215,6 +256,6 @@ def without_row() -> list[str]:
     reference = (Path(__file__).resolve().parents[2] / "docs/reference/cli.md").read_text()
     usages = re.findall(r"^#+ fleetune (.+)\n(?s:.*?)^```text\n(.*)", reference, re.MULTILINE)
     commands = [name for name, usage in usages if not usage.endswith("COMMAND>") and name != "adapters"]
-    lines = ["up", SERVE, *WAITING, *(it.line for it in [INIT, *LOCAL, *TRAINING, *QUEUED, *REMOVAL])]
+    lines = ["up", SERVE, *WAITING, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, *REMOVAL])]
     measured = {max((it for it in commands if f"{line} ".startswith(f"{it} ")), key=len, default="") for line in lines}
     return [it for it in commands if it not in measured and not any(it in names for names in LEFT_OUT.values())]
