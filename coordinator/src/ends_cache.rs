@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// Age from which a forecast is made again.
 const AGE_MAX_MS: u64 = 2_000;
-/// The same for a dear forecast, while the state stays the same.
+/// The same for a dear forecast, while no job runs and the state stays the same.
 const QUIET_AGE_MAX_MS: u64 = 60_000;
 /// Forecasts of an unchanged state take at most one part of the time in this many.
 const TIME_PER_COST: u64 = 400;
@@ -18,7 +18,7 @@ pub(crate) struct EndsCache(Mutex<Option<Forecast>>);
 
 struct Forecast {
     subjects: ForecastSubjects,
-    applied: u64,
+    applied: Option<u64>,
     made_ms: u64,
     cost: Duration,
     ends: Arc<ExpectedEnds>,
@@ -26,18 +26,20 @@ struct Forecast {
 
 impl EndsCache {
     /// Returns the ends, which `forecast` makes unless they are recent. Other callers wait for it.
-    /// `applied` is the index of a log entry that the state of the forecast contains.
+    /// `applied` is the index of a log entry that the state of the forecast contains; `None` if a job
+    /// runs, whose steps the log lacks.
     pub(crate) fn get(
         &self,
         subjects: ForecastSubjects,
-        applied: u64,
+        applied: Option<u64>,
         now_ms: u64,
         forecast: impl FnOnce() -> ExpectedEnds,
     ) -> Arc<ExpectedEnds> {
         let mut latest = self.0.lock();
+        let is_same = |known: &Forecast| applied.is_some() && known.applied == applied;
         if let Some(known) = &*latest
             && known.subjects == subjects
-            && known.made_ms.abs_diff(now_ms) < age_max_ms(known.cost, known.applied == applied)
+            && known.made_ms.abs_diff(now_ms) < age_max_ms(known.cost, is_same(known))
         {
             return Arc::clone(&known.ends);
         }
@@ -65,7 +67,7 @@ mod tests {
         let get = |pipeline: &str, now_ms| {
             let subjects =
                 ForecastSubjects { sweeps: Vec::new(), pipelines: vec![pipeline.into()] };
-            cache.get(subjects, now_ms, now_ms, ExpectedEnds::default)
+            cache.get(subjects, None, now_ms, ExpectedEnds::default)
         };
         assert!(Arc::ptr_eq(&get("a", 0), &get("a", AGE_MAX_MS - 1)));
         assert!(!Arc::ptr_eq(&get("a", 0), &get("a", AGE_MAX_MS)));
@@ -81,10 +83,11 @@ mod tests {
             ExpectedEnds::default()
         };
         let get = |applied, now_ms| cache.get(ForecastSubjects::default(), applied, now_ms, dear);
-        let first = get(7, 0);
-        assert!(Arc::ptr_eq(&first, &get(7, 3 * AGE_MAX_MS)));
-        let second = get(8, 3 * AGE_MAX_MS);
+        let first = get(Some(7), 0);
+        assert!(Arc::ptr_eq(&first, &get(Some(7), 3 * AGE_MAX_MS)));
+        let second = get(Some(8), 3 * AGE_MAX_MS);
         assert!(!Arc::ptr_eq(&first, &second));
-        assert!(!Arc::ptr_eq(&second, &get(8, 3 * AGE_MAX_MS + QUIET_AGE_MAX_MS)));
+        assert!(!Arc::ptr_eq(&second, &get(Some(8), 3 * AGE_MAX_MS + QUIET_AGE_MAX_MS)));
+        assert!(!Arc::ptr_eq(&get(None, 0), &get(None, AGE_MAX_MS)));
     }
 }

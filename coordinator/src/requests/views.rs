@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
-use fleetune_scheduler::ends::live::{has_queued_jobs, live_end_ms, with_live_steps};
+use fleetune_scheduler::ends::live::{
+    has_queued_jobs, has_running_jobs, live_end_ms, with_live_steps,
+};
 use fleetune_scheduler::ends::outcomes::EndForecast;
 use fleetune_scheduler::ends::{ExpectedEnds, ForecastSubjects, expected_ends};
 use fleetune_scheduler::explain::bookings::booking_views;
@@ -148,7 +150,8 @@ impl<'a> Views<'a> {
             let now_ms = self.coordinator.clock.now_ms();
             let forecast = || expected_ends(&self.state, &self.liveness, &step_of, now_ms);
             let subjects = ForecastSubjects::of(&self.state);
-            self.coordinator.ends.get(subjects, self.applied, now_ms, forecast)
+            let applied = (!has_running_jobs(&self.state)).then_some(self.applied);
+            self.coordinator.ends.get(subjects, applied, now_ms, forecast)
         })
     }
 

@@ -141,7 +141,7 @@ pub fn with_least_decoder(spec: &JobSpec) -> Option<JobSpec> {
     Some(spec)
 }
 
-/// Estimates an evaluation, which generates all answers and then scores one row at a time.
+/// Estimates an evaluation, which generates all answers and then scores the rows.
 pub(crate) fn evaluation(
     model: &ModelSpec,
     storage: Option<Quantization>,
@@ -152,7 +152,7 @@ pub(crate) fn evaluation(
     let how = storage.or(as_stored).unwrap_or(Quantization::Float32);
     let number = if how.computes_in_bf16() { BF16 } else { F32 };
     let (base, tokens) = (Base::of(model), limits.context_tokens as u64);
-    // The choices of a question share a pass.
+    // Short rows, and the choices of a question, share a pass.
     let pass = Pass::frozen(&base.graph, device, number, tokens);
     let scoring = serving::pass_bytes(&Pass { shares_prefixes: model.shares_prefixes(), ..pass });
     let decoder = serving::decoder(&base, how, limits, device);

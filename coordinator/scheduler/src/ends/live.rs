@@ -12,6 +12,12 @@ pub fn has_queued_jobs(state: &State) -> bool {
     !state.in_phase(JobPhase::Queued).is_empty()
 }
 
+/// Returns whether any job takes steps, which change a forecast without changing the state.
+#[must_use]
+pub fn has_running_jobs(state: &State) -> bool {
+    !state.in_phase(JobPhase::Running).is_empty()
+}
+
 /// Returns the expected end of a job on a GPU, by its latest `step` or the current model of speed.
 #[must_use]
 pub fn live_end_ms(state: &State, job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {

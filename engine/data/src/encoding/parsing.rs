@@ -45,7 +45,7 @@ pub(super) struct Parsing {
     rules: ParsingRules,
     pub(super) parser: Parser,
     /// The parser before any row.
-    unused_parser: Parser,
+    unused_parser: Arc<Parser>,
     file: File,
     /// Number of rows so far.
     read: u64,
@@ -63,7 +63,7 @@ impl Parsing {
         let (file, read, unread, unused, empty_prompts, empty_answers) = Default::default();
         Box::new(Self {
             rules,
-            unused_parser: parser.clone(),
+            unused_parser: Arc::new(parser.clone()),
             parser,
             file,
             read,
@@ -88,7 +88,7 @@ impl Parsing {
         mut self: Box<Self>,
         rows: Vec<Result<FileRow>>,
     ) -> Result<(Box<Self>, Placed<Waiting>)> {
-        self.unused_parser.recoding = self.parser.recoding.clone();
+        Arc::make_mut(&mut self.unused_parser).recoding = self.parser.recoding.clone();
         let renders = shorten::renders(self.rules.shortener.as_deref(), &self.parser);
         let reached = Arc::new(Mutex::new(String::new()));
         let place = Arc::clone(&reached);
@@ -144,14 +144,18 @@ impl Parsing {
         if let (Some((shortener, row)), Ok(Some(whole))) = (whole, &line) {
             let tokens = shortener.tokens_max;
             let row = self.unmeasured(shortener, row, whole);
-            if !shorten::may_become_tie(whole) {
+            if shorten::may_become_tie(whole) {
+                match row.measured() {
+                    Ok(measured) => {
+                        (trimmed, self.parser.findings) = (measured.trimmed, measured.findings);
+                        if let Some(short) = measured.short {
+                            (line, length) = (Ok(Some(short)), PromptLength::Shortened(tokens));
+                        }
+                    }
+                    Err(why) => line = Err(why),
+                }
+            } else {
                 length = PromptLength::Unmeasured(row);
-            } else if let Some(short) = row.shortened().transpose() {
-                length = PromptLength::Shortened(tokens);
-                (line, trimmed) = match short {
-                    Ok((short, trimmed)) => (Ok(Some(short)), trimmed),
-                    Err(why) => (Err(why), None),
-                };
             }
         }
         if let Ok(Some(line)) = &line
@@ -191,7 +195,8 @@ impl Parsing {
         let parser = copy.unwrap_or_else(|| Arc::new(self.parser.clone()));
         self.file.copy = Some(Arc::clone(&parser));
         let may_outgrow = whole.samples.first().is_some_and(shorten::may_outgrow);
-        Unmeasured { shortener, parser, row, purpose: self.rules.purpose, may_outgrow }
+        let (unused_parser, purpose) = (Arc::clone(&self.unused_parser), self.rules.purpose);
+        Unmeasured { shortener, parser, unused_parser, row, purpose, may_outgrow }
     }
 }
 

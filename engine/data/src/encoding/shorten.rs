@@ -17,6 +17,7 @@ use crate::chat::images::has_image;
 use crate::chat::question::Question;
 use crate::chat::template::{PromptEnd, sandbox};
 use crate::chat::tokenizer::Tokenizer;
+use crate::format::checks::Finding;
 use crate::format::{Cut, Line, Parser, Purpose, Sample, Uses};
 use crate::rows::bytes_of;
 
@@ -57,7 +58,7 @@ pub(super) fn read(
 
 /// Returns whether [`read`] renders any template.
 pub(super) fn renders(shortener: Option<&Shortener>, parser: &Parser) -> bool {
-    shortener.is_some() || parser.has_templates()
+    shortener.is_some_and(|it| it.encoder.template().is_some()) || parser.has_templates()
 }
 
 /// Returns the prompt of a row without the white space around its cells, if the row has such space.
@@ -79,6 +80,8 @@ pub(crate) struct Unmeasured {
     pub(super) shortener: Arc<Shortener>,
     /// A parser in the state in which it has read the row.
     pub(super) parser: Arc<Parser>,
+    /// The parser before any row.
+    pub(super) unused_parser: Arc<Parser>,
     pub(super) row: Map<String, Value>,
     pub(super) purpose: Purpose,
     /// See [`may_outgrow`].
@@ -92,16 +95,26 @@ impl Unmeasured {
         tokens <= self.shortener.tokens_max && !first.is_cut && !self.may_outgrow
     }
 
-    /// Returns the line with a shortened prompt, and its [`trimmed_prompt`]; `None` if the row stays whole.
-    pub(super) fn shortened(self) -> Result<Option<(Line, Option<PromptId>)>, String> {
-        let Self { shortener, parser, row, purpose, .. } = self;
+    /// Reads the row again, with its prompt shortened if that is too long.
+    pub(super) fn measured(self) -> Result<Measured, String> {
+        let Self { shortener, parser, unused_parser, row, purpose, .. } = self;
         sandbox::host(move || {
-            let mut reader = Parser::clone(&parser);
-            let uses = read(Some(&shortener), &mut reader, row.clone(), purpose, &mut |_| {})?;
-            let line = uses.into_line().filter(|_| reader.cut.is_some());
-            Ok(line.map(|it| (it, trimmed_prompt(Some(&shortener), &parser, &row, purpose))))
+            let trimmed = trimmed_prompt(Some(&shortener), &unused_parser, &row, purpose);
+            let mut parser = Parser::clone(&parser);
+            let uses = read(Some(&shortener), &mut parser, row, purpose, &mut |_| {})?;
+            let short = uses.into_line().filter(|_| parser.cut.is_some());
+            Ok(Measured { short, trimmed, findings: parser.findings })
         })?
     }
+}
+
+/// What the second reading of a row has given.
+pub(super) struct Measured {
+    /// The line with a shortened prompt; `None` if the row stays whole.
+    pub(super) short: Option<Line>,
+    /// See [`trimmed_prompt`].
+    pub(super) trimmed: Option<PromptId>,
+    pub(super) findings: Vec<Finding>,
 }
 
 /// Limit of prompts, with the tokenizer that counts.

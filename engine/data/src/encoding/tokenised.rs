@@ -10,7 +10,7 @@ use rayon::prelude::*;
 use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
 use super::prompt_id::{PromptId, PromptIds};
-use super::shorten::Unmeasured;
+use super::shorten::{Measured, Unmeasured};
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
@@ -97,10 +97,17 @@ fn finished(lines: Placed<Waiting>, encoder: Option<&Encoder>) -> Placed<Finishe
             PromptLength::Unmeasured(row) => {
                 let fits = line.as_ref().is_ok_and(|(_, it)| row.surely_fits(&it.samples[0]));
                 let tokens = row.shortener.tokens_max;
-                if !fits && let Some(short) = row.shortened().transpose() {
-                    let short = short.map_err(|why| at(&place, why));
-                    line = tokenised(vec![(place.clone(), short)], encoder).remove(0).1;
-                    shortened_to = Some(tokens);
+                match (!fits).then(|| row.measured()) {
+                    None | Some(Ok(Measured { short: None, trimmed: None, .. })) => {}
+                    Some(Ok(Measured { short: None, trimmed: Some(trimmed), .. })) => {
+                        line.iter_mut().for_each(|(ids, _)| ids.trimmed = trimmed);
+                    }
+                    Some(Ok(Measured { short: Some(short), trimmed, .. })) => {
+                        let lines = vec![(place.clone(), Ok((short, trimmed)))];
+                        line = tokenised(lines, encoder).remove(0).1;
+                        shortened_to = Some(tokens);
+                    }
+                    Some(Err(why)) => line = Err(at(&place, why)),
                 }
             }
         }

@@ -30,8 +30,6 @@ use crate::step_source::Halt;
 pub(super) const PHASE: &str = "evaluating tasks";
 /// Name of the second evaluation, of the base.
 pub(super) const BASE_PHASE: &str = "evaluating the base";
-/// Most short rows between two reports of progress.
-const ROWS_TOGETHER_MAX: usize = 64;
 
 /// Generated answer to a task.
 pub(super) struct Answered {
@@ -302,14 +300,19 @@ impl Measurement<'_> {
     }
 }
 
-/// Returns how many of the first groups of rows are measured together: the short single rows, or else one group. A
-/// pass of a few tokens takes as long as reading the weights.
+/// Returns how many of the first groups of rows are measured together: single rows for about a pass, or else one
+/// group. Rows that begin alike fill a pass only with more than its tokens.
 fn measured_together<'a>(
     groups: impl Iterator<Item = &'a [TokenRow]>,
     pass_tokens: usize,
 ) -> usize {
-    let is_short = |rows: &&[TokenRow]| matches!(rows, [row] if row.input_ids.len() < pass_tokens && row.image_runs().is_empty());
-    groups.take(ROWS_TOGETHER_MAX).take_while(is_short).count().max(1)
+    let mut tokens = 0;
+    let fits = |rows: &&[TokenRow]| {
+        let [row] = rows else { return false };
+        tokens += row.input_ids.len();
+        tokens <= 2 * pass_tokens
+    };
+    groups.take_while(fits).count().max(1)
 }
 
 /// Hashes all but the weights that decides the likelihoods of some rows.
