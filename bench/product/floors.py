@@ -26,7 +26,7 @@ def hashing(file: Path) -> float:
 
 def tokens_of(table: Path, model: Path) -> int:
     # `time-all --check` runs without these libraries.
-    from tokenizers import Tokenizer  # noqa: PLC0415
+    from tokenizers import Tokenizer  # type: ignore[import-not-found]
 
     with table.open(newline="") as file:
         texts = [" ".join(row) for row in csv.reader(file)]
@@ -40,7 +40,7 @@ def tokenising(table: Path) -> float:
 
 def forward_pass(table: Path) -> float:
     """Multiplies each token of a table by the layers of the model `small`, and each row by its head, at NumPy's rate."""
-    import numpy as np  # noqa: PLC0415
+    import numpy as np
 
     model = table.parent / "small"
     config: dict[str, Any] = json.loads((model / "config.json").read_text())

@@ -213,13 +213,13 @@ OPENAI = [
 ]
 
 SERVE = "serve run --listen 127.0.0.1:{port} --api-key {key} --no-fleet"
-# They are measured while they wait, beside `up`.
+# They are measured while they wait.
 WAITING = ["job wait {waiting}", "sweep wait large-0", "top"]
 
 REMOVAL = of(FLEET, """
-    job cancel {waiting}
-    sweep retry large-0
     sweep cancel large-0
+    sweep retry large-0
+    sweep stop large-0
     sweep remove large-0 --yes
     model remove nouns@1 --yes
     adapters remove {second} --yes
@@ -229,15 +229,13 @@ REMOVAL = of(FLEET, """
     pipeline stop stopped
     pipeline pipeline.json --name cancelled
     pipeline cancel cancelled
-    sweep small-sweep.json --name stopped-sweep
-    sweep stop stopped-sweep
     model transfer nouns other
     coordinator gc
-    agent pause {agent}
-    agent resume {agent}
     token revoke --user other
     login {address} --token {token}
     logout
+    agent pause {agent}
+    agent resume {agent}
 """)
 
 LEFT_OUT = {
