@@ -34,9 +34,8 @@ def counts_of(span: Span) -> Counts:
     return Counts(*(total / span.repeats for total in sums))
 
 
-def tokens_per_second(span: Span, gpu: Gpu) -> list[float]:
-    """Returns the speed at each end of the GPU's range."""
-    return [span.tokens * span.repeats / replay(span.events, end) for end in gpu.range()]
+def tokens_per_second(span: Span, gpu: Gpu) -> float:
+    return span.tokens * span.repeats / replay(span.events, gpu)
 
 
 class Kernel(NamedTuple):
@@ -46,9 +45,8 @@ class Kernel(NamedTuple):
     is_large_product: bool
     launches: float
     memory_bytes: float
-    # At each end of the GPU's range.
-    seconds: list[float]
-    # The unit that limits it for the most time, at the slow end.
+    seconds: float
+    # The unit that limits it for the most time.
     unit: str
 
 
@@ -65,7 +63,7 @@ def profile_of(span: Span, gpu: Gpu) -> list[Kernel]:
             units[unit] += times * seconds
         kernels.append(Kernel(
             name, is_large_product, sum(events.values()), sum(times * event.memory_bytes for event, times in events.items()),
-            [sum(times * duration(event, end) for event, times in events.items()) for end in gpu.range()],
+            sum(times * duration(event, gpu) for event, times in events.items()),
             max(units, key=units.__getitem__),
         ))
-    return sorted(kernels, key=lambda kernel: -kernel.seconds[0])
+    return sorted(kernels, key=lambda kernel: -kernel.seconds)

@@ -3,8 +3,11 @@
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-# The share of their peak that memory, instructions, loads and tensor cores reach.
+# The share of their peak that memory, instructions and loads reach.
 EFFICIENCY = 0.85
+# The same for tensor cores, from the published measurements that the report cites. A GeForce reaches its whole half rate,
+# because it runs above its boost clock. No card sustains the full rate.
+HALF_RATE_EFFICIENCY, INT8_EFFICIENCY = 1.0, 0.7
 # Of one product on tensor cores: 16 × 8 × 16 in floats, and 16 × 8 × 32 in INT8.
 FLOPS_PER_PRODUCT, OPS_PER_INT8_PRODUCT = 2 * 16 * 8 * 16, 2 * 16 * 8 * 32
 # Cycles of a multiprocessor for a product. Tensor cores of a GeForce take twice as long as they could, if their sums are in f32.
@@ -50,24 +53,27 @@ class Gpu:
     passes_per_cycle: float = 1
     cycles_per_product: float = HALF_RATE
     cycles_per_int8_product: float = FULL_RATE
-    # The other end of the range, if the rate of the tensor cores is not known. INT8 has the full rate there.
-    cycles_per_product_best: float | None = None
+    float_efficiency: float = HALF_RATE_EFFICIENCY
+    int8_efficiency: float = INT8_EFFICIENCY
 
-    def range(self) -> tuple["Gpu", ...]:
-        """Returns this GPU, and then its fastest form if that differs."""
-        if self.cycles_per_product_best is None:
-            return (self,)
-        return self, replace(self, cycles_per_product=self.cycles_per_product_best, cycles_per_int8_product=FULL_RATE)
+    @property
+    def product_seconds(self) -> float:
+        """The time that a multiprocessor needs for a product of floats."""
+        return self.cycles_per_product / self.hertz / self.float_efficiency
+
+    @property
+    def int8_product_seconds(self) -> float:
+        return self.cycles_per_int8_product / self.hertz / self.int8_efficiency
 
     @property
     def flops_per_second(self) -> float:
         """The rate that the tensor cores sustain."""
-        return EFFICIENCY * self.multiprocessors * self.hertz * FLOPS_PER_PRODUCT / self.cycles_per_product
+        return self.multiprocessors * FLOPS_PER_PRODUCT / self.product_seconds
 
     @property
     def int8_ops_per_second(self) -> float:
         """The rate that the tensor cores sustain in INT8."""
-        return EFFICIENCY * self.multiprocessors * self.hertz * OPS_PER_INT8_PRODUCT / self.cycles_per_int8_product
+        return self.multiprocessors * OPS_PER_INT8_PRODUCT / self.int8_product_seconds
 
 
 def published(name: str, mib: int, multiprocessors: int, ghz: float, memory_gbs: float, bus_gbs: float, threads: int = 1536) -> Gpu:
@@ -77,17 +83,13 @@ def published(name: str, mib: int, multiprocessors: int, ghz: float, memory_gbs:
 
 
 RTX_3080 = published("RTX 3080", 9875, 68, 1.71, 760, 12)
-# NVIDIA states no rate for bf16 with sums in f32, nor for INT8. The datasheet's 327.6 TFLOPS of sparse FP8 are 163.8 dense ones,
-# where the boost clock would give 213.8.
-RTX_4000_ADA = replace(
-    published("RTX 4000 Ada", 19988, 48, 2.175, 360, 12), cycles_per_int8_product=FULL_RATE * 213.8 / 163.8,
-    cycles_per_product_best=FULL_RATE)
+# Workstation cards have the full rate. The efficiency is that of an L40S, which has the same architecture.
+RTX_4000_ADA = replace(published("RTX 4000 Ada", 19988, 48, 2.175, 360, 12), cycles_per_product=FULL_RATE, float_efficiency=0.75)
 RTX_4090 = published("RTX 4090", 24084, 128, 2.52, 1008, 12)
 RTX_5090 = published("RTX 5090", 32109, 170, 2.41, 1792, 15)
-# Its tensor cores have the full rate, but do not sustain it.
 T4 = replace(
     published("T4", 15095, 40, 1.59, 320, 8, threads=1024), architecture=TURING, shared_bytes=64 << 10, instructions_per_cycle=2.5,
-    passes_per_cycle=0.5, cycles_per_product_best=FULL_RATE)
+    passes_per_cycle=0.5, cycles_per_product=FULL_RATE, float_efficiency=0.65)
 USUAL = (RTX_3080, RTX_4000_ADA, RTX_4090, RTX_5090)
 GPUS = (*USUAL, T4)
 

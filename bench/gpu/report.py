@@ -114,9 +114,7 @@ def calibrated(report: Any, base: Gpu | None = None) -> tuple[Gpu, list[str]]:
     rate = statistics.median(number_at(product, "flops_per_second", "a product") for product in costs["products"])
     # What slows bf16 down, such as heat, is taken to slow INT8 as much. A faster bf16 says nothing of INT8.
     slowdown = gpu.flops_per_second / rate
-    gpu = replace(
-        gpu, cycles_per_product=gpu.cycles_per_product * slowdown, cycles_per_product_best=None,
-        cycles_per_int8_product=gpu.cycles_per_int8_product * max(slowdown, 1))
+    gpu = replace(gpu, float_efficiency=gpu.float_efficiency / slowdown, int8_efficiency=gpu.int8_efficiency / max(slowdown, 1))
     assumed.append(f"{gpu.int8_ops_per_second / 1e12:.0f} TOPS in INT8")
     measured.append(f"{rate / 1e12:.1f} TFLOP/s in large products")
     sources = [f"From the report: {', '.join(measured)}.", f"Assumed, as for the {base.name}: {', '.join(assumed)}."]

@@ -28,11 +28,12 @@ def limits(event: Event, gpu: Gpu) -> dict[str, float]:
         return found
     busy = event.busy_blocks / gpu.multiprocessors
     idle = (event.amount - event.busy_blocks) / gpu.multiprocessors
-    cycle, resident = max(math.ceil(busy), work.heaviest) / gpu.hertz / EFFICIENCY, resident_blocks(work, gpu)
+    blocks, resident = max(math.ceil(busy), work.heaviest), resident_blocks(work, gpu)
+    cycle = blocks / gpu.hertz / EFFICIENCY
     return found | {
         "instructions": cycle * max(work.instructions, work.loop_instructions) / gpu.instructions_per_cycle,
         "f64": cycle * work.doubles * CYCLES_PER_DOUBLE,
-        "tensor cores": cycle * (work.products * gpu.cycles_per_product + work.int8_products * gpu.cycles_per_int8_product),
+        "tensor cores": blocks * (work.products * gpu.product_seconds + work.int8_products * gpu.int8_product_seconds),
         "loads": cycle * work.passes / gpu.passes_per_cycle,
         "L2": busy * work.sectors * SECTOR_BYTES / L2_BYTES_PER_CYCLE / gpu.hertz,
         "latency": (max(math.ceil(busy / resident) * work.latency, work.latency_max) + idle / resident * work.idle_latency) / gpu.hertz,

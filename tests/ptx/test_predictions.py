@@ -58,25 +58,25 @@ class Timing(unittest.TestCase):
         span = Span("", 1, [Event("host", 10**9), Event("clear", 0)]).without_host_time()
         self.assertAlmostEqual(replay(span.events, RTX_4090), (5 + 2.5) * 1e-6)
 
-    def test_an_unknown_rate_gives_a_range(self) -> None:
+    def test_a_large_product_has_the_measured_rates_of_similar_cards(self) -> None:
         span = Span("", 2 * 4096 * 14336 * 4096, [LARGE])
-        teraflops = [round(speed / EFFICIENCY / 1e12) for speed in tokens_per_second(span, RTX_4000_ADA)]
-        self.assertEqual(teraflops, [53, 107])
-        self.assertEqual(len(tokens_per_second(span, RTX_3080)), 1)
+        self.assertAlmostEqual(tokens_per_second(span, RTX_4000_ADA) / 1e12, 80, delta=2)
+        self.assertAlmostEqual(RTX_3080.int8_ops_per_second / RTX_3080.flops_per_second, 2.8)
 
     def test_int8_has_the_published_rates(self) -> None:
         work = LARGE.work._replace(products=0, int8_products=LARGE.work.products)
         self.assertTrue(LARGE._replace(work=work).is_large_product)
-        for gpu, expected in ((RTX_3080, [238]), (RTX_4090, [661]), (RTX_4000_ADA, [164, 214])):
+        for gpu, expected in ((RTX_3080, 238), (RTX_4090, 661), (RTX_4000_ADA, 214)):
             event, operations = Event("launch", gpu.multiprocessors, work), gpu.multiprocessors * work.int8_products * 2 * 16 * 8 * 32
-            self.assertEqual([round(operations / limits(event, end)["tensor cores"] / EFFICIENCY / 1e12) for end in gpu.range()], expected)
+            self.assertEqual(round(operations / limits(event, gpu)["tensor cores"] / gpu.int8_efficiency / 1e12), expected)
 
     def test_the_slower_of_a_main_loop_and_its_tensor_cores_counts(self) -> None:
         def seconds(loop: Loop | None) -> float:
             return duration(Event("launch", 68, IDLE._replace(code=Code(32, main_loop=loop), int8_products=1e8)), RTX_3080)
 
         # 32 products take 512 cycles of one tensor core.
-        self.assertEqual([round(seconds(Loop(count, 0, 32)) / seconds(None), 3) for count in (100, 512, 1024)], [1, 1, 2])
+        slower = round(2 * RTX_3080.int8_efficiency / EFFICIENCY, 3)
+        self.assertEqual([round(seconds(Loop(count, 0, 32)) / seconds(None), 3) for count in (100, 512, 1024)], [1, 1, slower])
 
 
 class Bytes(unittest.TestCase):
@@ -90,7 +90,7 @@ class Bytes(unittest.TestCase):
         large, narrow = profile_of(Span("", 1, [NARROW] * 6 + [LARGE] * 2, 2), RTX_4000_ADA)
         self.assertEqual([(it.is_large_product, it.launches) for it in (large, narrow)], [(True, 1), (False, 3)])
         self.assertEqual((large.unit, narrow.unit), ("tensor cores", "memory"))
-        self.assertAlmostEqual(narrow.seconds[0], 3 * duration(NARROW, RTX_4000_ADA))
+        self.assertAlmostEqual(narrow.seconds, 3 * duration(NARROW, RTX_4000_ADA))
 
 
 class Memory(unittest.TestCase):
@@ -129,11 +129,11 @@ class Constants(unittest.TestCase):
     def test_the_manual_lists_each_gpu(self) -> None:
         lines = (ROOT / "bench/reports/gpu-speed.md").read_text().splitlines()
         for gpu in GPUS:
-            teraflops = "–".join(f"{end.flops_per_second / EFFICIENCY / 1e12:.0f}" for end in gpu.range())
-            int8 = "–".join(f"{end.int8_ops_per_second / EFFICIENCY / 1e12:.0f}" for end in gpu.range()) if gpu.architecture == RECENT else "–"
+            teraflops = f"{gpu.flops_per_second / 1e12:.0f}"
+            int8 = f"{gpu.int8_ops_per_second / 1e12:.0f}" if gpu.architecture == RECENT else "–"
             self.assertIn(
                 f"| {gpu.name} | {gpu.free_bytes / 2**30:.1f} | {gpu.multiprocessors} | {gpu.hertz / 1e9:g} | {teraflops} | {int8} | "
-                f"{gpu.memory_bytes_per_second / EFFICIENCY / 1e9:,.0f} | {gpu.bus_bytes_per_second / 1e9:g} |", lines)
+                f"{gpu.memory_bytes_per_second / 1e9:,.0f} | {gpu.bus_bytes_per_second / 1e9:g} |", lines)
 
 
 REPORT: dict[str, Any] = {
@@ -153,11 +153,11 @@ def changed(**costs: object) -> dict[str, Any]:
 
 
 class Reports(unittest.TestCase):
-    def test_measurements_replace_the_constants_and_the_range(self) -> None:
+    def test_measurements_replace_the_constants(self) -> None:
         gpu, (measured, assumed) = calibrated(REPORT)
         self.assertEqual((gpu.launch_seconds_host, gpu.launch_seconds_gpu, gpu.wait_seconds), (2e-6, 3e-6, 9e-6))
         self.assertEqual((gpu.free_bytes, gpu.memory_bytes_per_second, gpu.multiprocessors), (19 << 30, 300e9, 44))
-        self.assertEqual([round(end.flops_per_second / 1e12) for end in gpu.range()], [70])
+        self.assertEqual(round(gpu.flops_per_second / 1e12), 70)
         self.assertIn("70.0 TFLOP/s", measured)
         self.assertIn("RTX 4000 Ada: a clock of 2.175 GHz", assumed)
 

@@ -6,11 +6,11 @@ use fleetune_shared::{Device, ModelSpec};
 /// Operations for a weight and a token: a multiplication and an addition, forwards and backwards.
 const OPERATIONS: f64 = 4.0;
 /// Operations per second of an RTX 3080, as `bench/reports/gpu-speed.md` predicts them for 8B.
-const GPU_RATE: f64 = 35e12;
+const GPU_RATE: f64 = 40e12;
 /// Operations per second of about four cores of a CPU.
 const CPU_RATE: f64 = 0.5e12;
 /// Gain of `int8_matmul` on that GPU.
-const INT8_FACTOR: f64 = 2.2;
+const INT8_FACTOR: f64 = 1.7;
 /// Trained values that a trainer converts in a second, between its tensors and the bytes of a link.
 const CONVERSION_RATE: f64 = 500e6;
 
