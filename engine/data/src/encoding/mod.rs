@@ -28,3 +28,4 @@ pub mod text;
 pub(crate) mod tokenised;
 pub(crate) mod truncation;
 pub(crate) mod unmasked;
+mod unmeasured;

@@ -8,8 +8,9 @@ use serde_json::{Map, Value};
 
 use super::collect::Unread;
 use super::empty_prompts::EmptyPrompts;
-use super::shorten::{self, Shortener, Unmeasured};
+use super::shorten::{self, Shortener};
 use super::tokenised::{Placed, PromptLength, Waiting};
+use super::unmeasured::{Unmeasured, may_become_tie, may_outgrow, trimmed_prompt};
 use crate::Result;
 use crate::chat::template::sandbox;
 use crate::column_names::is_id_column;
@@ -131,7 +132,7 @@ impl Parsing {
         let whole = shortener.as_ref().filter(|it| it.tries_whole(&columns));
         let whole = whole.map(|it| (Arc::clone(it), columns.clone()));
         let at_once = shortener.as_deref().filter(|_| whole.is_none());
-        let mut trimmed = shorten::trimmed_prompt(at_once, &self.unused_parser, &columns, *purpose);
+        let mut trimmed = trimmed_prompt(at_once, &self.unused_parser, &columns, *purpose);
         let uses = shorten::read(at_once, &mut self.parser, columns, *purpose, &mut |name| {
             if !is_id_column(name) {
                 self.unread.add(column_title(name), &place);
@@ -144,7 +145,7 @@ impl Parsing {
         if let (Some((shortener, row)), Ok(Some(whole))) = (whole, &line) {
             let tokens = shortener.tokens_max;
             let row = self.unmeasured(shortener, row, whole);
-            if shorten::may_become_tie(whole) {
+            if may_become_tie(whole) {
                 match row.measured() {
                     Ok(measured) => {
                         (trimmed, self.parser.findings) = (measured.trimmed, measured.findings);
@@ -194,7 +195,7 @@ impl Parsing {
         let copy = self.file.copy.take().filter(|it| it.format == self.parser.format);
         let parser = copy.unwrap_or_else(|| Arc::new(self.parser.clone()));
         self.file.copy = Some(Arc::clone(&parser));
-        let may_outgrow = whole.samples.first().is_some_and(shorten::may_outgrow);
+        let may_outgrow = whole.samples.first().is_some_and(may_outgrow);
         let (unused_parser, purpose) = (Arc::clone(&self.unused_parser), self.rules.purpose);
         Unmeasured { shortener, parser, unused_parser, row, purpose, may_outgrow }
     }

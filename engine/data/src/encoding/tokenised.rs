@@ -10,7 +10,7 @@ use rayon::prelude::*;
 use super::earlier_turns::Chat;
 use super::encode::{EncodedSample, Encoder};
 use super::prompt_id::{PromptId, PromptIds};
-use super::shorten::{Measured, Unmeasured};
+use super::unmeasured::{Measured, Unmeasured};
 use crate::batch::IGNORED;
 use crate::chat::tokenizer::CONVERT_TOKENIZER;
 use crate::format::{Kind, Line, Sample};
