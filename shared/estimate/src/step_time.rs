@@ -10,7 +10,7 @@ const GPU_RATE: f64 = 40e12;
 /// Operations per second of about four cores of a CPU.
 const CPU_RATE: f64 = 0.5e12;
 /// Gain of `int8_matmul` on that GPU.
-const INT8_FACTOR: f64 = 1.7;
+const INT8_FACTOR: f64 = 1.8;
 /// Trained values that a trainer converts in a second, between its tensors and the bytes of a link.
 const CONVERSION_RATE: f64 = 500e6;
 
