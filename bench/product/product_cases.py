@@ -153,8 +153,6 @@ QUEUED = of(FLEET, """
     job tag {first} kept
     job note {first} first
     job priority {waiting} 1
-    job cancel {last}
-    job retry {last}
     submit short.json
     compare 1 2
     compare stored
@@ -189,6 +187,9 @@ QUEUED = of(FLEET, """
     coordinator scrub
 """)
 
+# It checks the rows of the cancelled `TRIAL`.
+RETRY = Case("job retry {cancelled}", LABELS)
+
 ROUTES = of(FLEET, """
     GET /health
     GET /metrics
@@ -217,9 +218,9 @@ SERVE = "serve run --listen 127.0.0.1:{port} --api-key {key} --no-fleet"
 WAITING = ["job wait {waiting}", "sweep wait large-0", "top"]
 
 REMOVAL = of(FLEET, """
-    sweep cancel large-0
+    job cancel {waiting}
     sweep retry large-0
-    sweep stop large-0
+    sweep cancel large-0
     sweep remove large-0 --yes
     model remove nouns@1 --yes
     adapters remove {second} --yes
@@ -229,6 +230,8 @@ REMOVAL = of(FLEET, """
     pipeline stop stopped
     pipeline pipeline.json --name cancelled
     pipeline cancel cancelled
+    sweep small-sweep.json --name stopped-sweep
+    sweep stop stopped-sweep
     model transfer nouns other
     coordinator gc
     token revoke --user other
@@ -254,6 +257,6 @@ def without_row() -> list[str]:
     reference = (Path(__file__).resolve().parents[2] / "docs/reference/cli.md").read_text()
     usages = re.findall(r"^#+ fleetune (.+)\n(?s:.*?)^```text\n(.*)", reference, re.MULTILINE)
     commands = [name for name, usage in usages if not usage.endswith("COMMAND>") and name != "adapters"]
-    lines = ["up", SERVE, *WAITING, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, *REMOVAL])]
+    lines = ["up", SERVE, *WAITING, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, RETRY, *REMOVAL])]
     measured = {max((it for it in commands if f"{line} ".startswith(f"{it} ")), key=len, default="") for line in lines}
     return [it for it in commands if it not in measured and not any(it in names for names in LEFT_OUT.values())]
