@@ -64,7 +64,7 @@ impl Unmeasured {
     }
 }
 
-/// What the second reading of a row has given.
+/// Result of the second reading of a row.
 pub(super) struct Measured {
     /// The line with a shortened prompt; `None` if the row stays whole.
     pub(super) short: Option<Line>,
