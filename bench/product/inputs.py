@@ -18,6 +18,7 @@ Json = dict[str, Any]
 ROWS, TEST_ROWS, LAYERS, JOBS = 2_000, 20, 3, 1_000
 # WordNet's files of nouns that become classes.
 CLASSES = {"04": "act", "05": "animal", "06": "artifact", "10": "communication", "15": "location", "18": "person", "20": "plant"}
+TEMPLATE_KEYS = ("prompt_template", "completion_template", "shorten_prompts_to")
 
 
 def nouns() -> list[tuple[str, str, str]]:
@@ -87,9 +88,9 @@ def write_recipes(folder: Path) -> None:
 
 
 def write_finished_prompts(folder: Path, recipe: Json) -> None:
-    """Writes the rows of the `recipe` for labels with their prompts written out, and a recipe for those."""
+    """Writes the rows of the `recipe` for labels with their prompts written out, and the same recipe for those."""
     with (folder / "labels.csv").open(newline="") as file:
         rows = [(recipe["prompt_template"].replace("{{ text }}", it["text"]), it["label"]) for it in csv.DictReader(file)]
     write_table(folder / "finished.csv", ["instruction", "output"], rows)
-    keys = {key: recipe[key] for key in ("model_name_or_path", "max_length", "system_prompt") if key in recipe}
+    keys = {key: value for key, value in recipe.items() if key not in TEMPLATE_KEYS} | {"stratify_by_column": "output"}
     (folder / "finished.json").write_text(json.dumps(keys | {"dataset_name": "finished.csv"}))

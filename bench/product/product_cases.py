@@ -14,7 +14,8 @@ class Input(NamedTuple):
 
     usual: str
     file: str | None = None
-    floor: Callable[[Path], float] = floors.hashing
+    # `None` where no floor is known.
+    floor: Callable[[Path], float] | None = floors.hashing
 
 
 NONE = Input("")
@@ -22,6 +23,7 @@ LABELS, ANSWERS, PAIRS = (Input(f"{ROWS:,} rows", f"{name}.csv", floors.tokenisi
 WEIGHTS = Input(f"{LAYERS} layers", "model/model.safetensors")
 TESTED = Input(f"{TEST_ROWS} rows", "test.csv", floors.forward_pass)
 FLEET = Input(f"{JOBS:,} jobs")
+IDLE, SERVED, SCORED = (Input(it.usual, floor=None) for it in (FLEET, WEIGHTS, TESTED))
 
 
 class Case(NamedTuple):
@@ -79,10 +81,8 @@ LOCAL = [
         eval run --data fixed.csv
     """),
     Case("chat run --max-new-tokens 8", WEIGHTS, "Hello\n"),
-    *of(TESTED, """
-        eval small --data test.csv --recipe labels.yaml --answers answers.jsonl
-        answers answers.jsonl
-    """),
+    Case("eval small --data test.csv --recipe labels.yaml --answers answers.jsonl", TESTED),
+    Case("answers answers.jsonl", SCORED),
 ]
 
 # The agent runs these. The job `{first}` finds an empty cache, and `{second}` follows it.
@@ -206,11 +206,11 @@ ROUTES = of(FLEET, """
 
 # Requests to `serve`, each with its body.
 OPENAI = [
-    Case("GET /v1/models", WEIGHTS),
-    Case("POST /tokenize", WEIGHTS, '{"prompt": "Hello"}'),
-    Case("POST /v1/completions", WEIGHTS, '{"prompt": "Hello", "max_tokens": 8}'),
-    Case("POST /v1/chat/completions", WEIGHTS, '{"messages": [{"role": "user", "content": "Hello"}], "max_tokens": 8}'),
-    Case("POST /v1/responses", WEIGHTS, '{"input": "Hello", "max_output_tokens": 16}'),
+    Case("GET /v1/models", SERVED),
+    Case("POST /tokenize", SERVED, '{"prompt": "Hello"}'),
+    Case("POST /v1/completions", SERVED, '{"prompt": "Hello", "max_tokens": 8}'),
+    Case("POST /v1/chat/completions", SERVED, '{"messages": [{"role": "user", "content": "Hello"}], "max_tokens": 8}'),
+    Case("POST /v1/responses", SERVED, '{"input": "Hello", "max_output_tokens": 16}'),
 ]
 
 SERVE = "serve run --listen 127.0.0.1:{port} --api-key {key} --no-fleet"

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use fleetune_scheduler::ends::{ExpectedEnds, ForecastSubjects};
 use parking_lot::Mutex;
 
+use crate::revision::Revision;
+
 /// Age from which a forecast is made again.
 const AGE_MAX_MS: u64 = 2_000;
 /// The same for a dear forecast, while no job runs and the state stays the same.
@@ -18,7 +20,7 @@ pub(crate) struct EndsCache(Mutex<Option<Forecast>>);
 
 struct Forecast {
     subjects: ForecastSubjects,
-    applied: Option<u64>,
+    revision: Option<Revision>,
     made_ms: u64,
     cost: Duration,
     ends: Arc<ExpectedEnds>,
@@ -26,17 +28,16 @@ struct Forecast {
 
 impl EndsCache {
     /// Returns the ends, which `forecast` makes unless they are recent. Other callers wait for it.
-    /// `applied` is the index of a log entry that the state of the forecast contains; `None` if a job
-    /// runs, whose steps the log lacks.
+    /// `revision` is that of the forecast's state; `None` if a job runs, whose steps the log lacks.
     pub(crate) fn get(
         &self,
         subjects: ForecastSubjects,
-        applied: Option<u64>,
+        revision: Option<Revision>,
         now_ms: u64,
         forecast: impl FnOnce() -> ExpectedEnds,
     ) -> Arc<ExpectedEnds> {
         let mut latest = self.0.lock();
-        let is_same = |known: &Forecast| applied.is_some() && known.applied == applied;
+        let is_same = |known: &Forecast| revision.is_some() && known.revision == revision;
         if let Some(known) = &*latest
             && known.subjects == subjects
             && known.made_ms.abs_diff(now_ms) < age_max_ms(known.cost, is_same(known))
@@ -46,7 +47,7 @@ impl EndsCache {
         let begun = Instant::now();
         let ends = Arc::new(forecast());
         let (made_ms, cost) = (now_ms, begun.elapsed());
-        *latest = Some(Forecast { subjects, applied, made_ms, cost, ends: Arc::clone(&ends) });
+        *latest = Some(Forecast { subjects, revision, made_ms, cost, ends: Arc::clone(&ends) });
         ends
     }
 }
@@ -59,6 +60,8 @@ fn age_max_ms(cost: Duration, is_same_state: bool) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_scheduler::Liveness;
+
     use super::*;
 
     #[test]
@@ -82,7 +85,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(20));
             ExpectedEnds::default()
         };
-        let get = |applied, now_ms| cache.get(ForecastSubjects::default(), applied, now_ms, dear);
+        let get = |applied: Option<u64>, now_ms| {
+            let revision = applied.map(|it| Revision::of(it, &Liveness::default()));
+            cache.get(ForecastSubjects::default(), revision, now_ms, dear)
+        };
         let first = get(Some(7), 0);
         assert!(Arc::ptr_eq(&first, &get(Some(7), 3 * AGE_MAX_MS)));
         let second = get(Some(8), 3 * AGE_MAX_MS);

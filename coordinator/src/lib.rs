@@ -49,6 +49,7 @@ mod replication;
 mod requests;
 mod result_checks;
 mod retention;
+mod revision;
 pub mod rules;
 mod security;
 pub mod serve;

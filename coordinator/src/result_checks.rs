@@ -48,7 +48,7 @@ impl CheckCache {
             files.each_ref().map(|it| it.as_deref().unwrap_or_default());
         let steps = journal.steps(job.id);
         let mut check = ResultCheck::of(RunRecords {
-            recipe: job.spec.to_spec().recipe()?,
+            recipe: &job.spec.to_recipe()?,
             result: &result,
             steps: &steps,
             answers,

@@ -9,14 +9,20 @@ use fleetune_shared::sweep_view::SweepSummary;
 use fleetune_shared::view::{JobFilter, JobSummary, JobView};
 use fleetune_shared::view_query::GroupPage;
 use fleetune_shared::{JobId, Notice, SweepView};
+use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::group_query::GroupQuery;
 use crate::Failure;
-use crate::output::{JobList, Mode, Output, SweepList, SweepTable, job_json};
+use crate::output::{JobList, ListItem, Mode, Output, SweepList, SweepTable, job_json};
 
 /// Most warnings of the sandbox that are shown. A Python file can print such lines itself.
 const SANDBOX_WARNINGS_MAX: usize = 50;
+
+/// Jobs whose details one request asks for.
+const BATCH_JOBS: usize = 500;
+/// Such requests under way. The coordinator answers the later ones while the command converts the first.
+const BATCHES_AT_ONCE: usize = 3;
 
 /// Prints a list of jobs.
 pub(crate) async fn show_jobs(
@@ -27,8 +33,16 @@ pub(crate) async fn show_jobs(
     if output.mode != Mode::Json {
         return output.show(&JobList::new(jobs));
     }
+    let batches =
+        stream::iter(jobs.chunks(BATCH_JOBS)).map(|batch| Box::pin(list_items(client, batch)));
+    // A failure must print no part of the list.
+    let items: Vec<ListItem> = batches.buffered(BATCHES_AT_ONCE).try_concat().await?;
+    output.json_list(items.into_iter())
+}
+
+async fn list_items(client: &Client, jobs: &[JobSummary]) -> Result<Vec<ListItem>, Failure> {
     let details = readable(client, jobs.iter().map(|job| job.id).collect()).await?;
-    output.json_list(jobs.iter().map(|job| job_json(job, details.get(&job.id))))
+    Ok(jobs.iter().map(|job| job_json(job, details.get(&job.id)).into()).collect())
 }
 
 /// Does the same for jobs whose whole views the command has, such as the replies to changes.

@@ -17,6 +17,7 @@ use fleetune_shared::{
     AgentName, Device, Requirements, StageNeed, StageSpec, StageWork, Submission,
 };
 
+use super::user::own_limits;
 use crate::output::{Durations, Prediction, sanitize_line};
 
 /// Rows for which a duration is given if the recipe counts epochs and its data was not counted.
@@ -34,14 +35,16 @@ pub(crate) struct MeasuredFleet {
     /// The error says why they cannot be read.
     corrections: Result<EstimateCalibration, String>,
     pub(crate) host_links: BTreeMap<AgentName, HostLink>,
+    /// The user's limit of GPUs.
+    pub(crate) gpus_max: Option<u32>,
 }
 
 impl MeasuredFleet {
     pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let (agents, speeds, corrections) =
-            tokio::join!(client.agents(), speeds(client), corrections(client));
-        let corrections = corrections.map_err(|it| it.message);
-        Ok(Self { corrections, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
+        let (agents, speeds, corrections, limits) =
+            tokio::join!(client.agents(), speeds(client), corrections(client), own_limits(client));
+        let (corrections, gpus_max) = (corrections.map_err(|it| it.message), limits?.gpus_max);
+        Ok(Self { corrections, gpus_max, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }
 
     pub(crate) fn of(mut agents: Vec<AgentView>, speeds: Result<SpeedSummary, String>) -> Self {
@@ -55,6 +58,7 @@ impl MeasuredFleet {
             relative_speeds,
             speeds,
             host_links,
+            gpus_max: None,
             corrections: Ok(EstimateCalibration::default()),
         }
     }
@@ -66,6 +70,7 @@ impl MeasuredFleet {
         fleet
             .with_host_links(&self.host_links)
             .corrected_by(corrections)
+            .with_gpus_max(self.gpus_max)
             .with_speeds(self.speeds.clone().ok())
     }
 

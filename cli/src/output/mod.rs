@@ -216,6 +216,16 @@ pub(crate) struct Output {
     can_redraw: bool,
 }
 
+/// Item of a JSON list as it is printed, which takes less memory than its [`Value`].
+pub(crate) struct ListItem(String);
+
+impl From<Value> for ListItem {
+    fn from(item: Value) -> Self {
+        let text = serde_json::to_string_pretty(&item).expect("a value is JSON");
+        Self(text.replace('\n', "\n  "))
+    }
+}
+
 impl Output {
     pub(crate) fn new(mode: Mode) -> Self {
         let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
@@ -326,11 +336,13 @@ impl Output {
     }
 
     /// Prints a JSON list, with one item in memory at a time.
-    pub(crate) fn json_list(&self, items: impl Iterator<Item = Value>) -> Result<(), Failure> {
+    pub(crate) fn json_list(
+        &self,
+        items: impl Iterator<Item = impl Into<ListItem>>,
+    ) -> Result<(), Failure> {
         let (mut before, mut end) = ("[", "[]");
-        for item in items {
-            let text = format!("{before}\n{item:#}");
-            self.raw(&text.replace('\n', "\n  "))?;
+        for ListItem(text) in items.map(Into::into) {
+            self.raw(&format!("{before}\n  {text}"))?;
             (before, end) = (",", "\n]");
         }
         self.line(end)

@@ -47,6 +47,7 @@ use super::caller::{Caller, named_job};
 use super::{public, secrets};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::revision::Revision;
 
 /// Maximum number of sweeps or pipelines on a page.
 const PAGE_GROUPS_MAX: usize = 200;
@@ -150,9 +151,13 @@ impl<'a> Views<'a> {
             let now_ms = self.coordinator.clock.now_ms();
             let forecast = || expected_ends(&self.state, &self.liveness, &step_of, now_ms);
             let subjects = ForecastSubjects::of(&self.state);
-            let applied = (!has_running_jobs(&self.state)).then_some(self.applied);
-            self.coordinator.ends.get(subjects, applied, now_ms, forecast)
+            let revision = (!has_running_jobs(&self.state)).then(|| self.revision());
+            self.coordinator.ends.get(subjects, revision, now_ms, forecast)
         })
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        Revision::of(self.applied, &self.liveness)
     }
 
     /// Returns the state, whose jobs the caller need not be allowed to read.

@@ -2,7 +2,7 @@
 
 use fleetune_shared::limits::SERVER_SEQUENCES_MIN;
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec};
 
 use crate::decoder_sizes::{
     DecoderSizes, SEQUENCES_MAX, TYPICAL_TOKENS, filling_pass, whole_cache,
@@ -65,6 +65,12 @@ impl ServerSizing {
     #[must_use]
     pub fn need(&self, model: &ModelSpec, limits: &DecodeLimits) -> ByteSize {
         estimate_serving(model, self.storage, limits, self.adapter_bytes.0, Device::Cuda).total()
+    }
+
+    /// Returns the estimate without adapters, which take their memory when they load.
+    #[must_use]
+    pub fn need_at_start(&self, model: &ModelSpec, limits: &DecodeLimits) -> Estimate {
+        estimate_serving(model, self.storage, limits, 0, Device::Cuda)
     }
 
     /// Replaces the sizes that are given.

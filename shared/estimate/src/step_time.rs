@@ -6,7 +6,7 @@ use fleetune_shared::{Device, ModelSpec};
 /// Operations for a weight and a token: a multiplication and an addition, forwards and backwards.
 const OPERATIONS: f64 = 4.0;
 /// Operations per second of an RTX 3080, as `bench/reports/gpu-speed.md` predicts them for 8B.
-const GPU_RATE: f64 = 40e12;
+pub(crate) const GPU_RATE: f64 = 40e12;
 /// Operations per second of about four cores of a CPU.
 const CPU_RATE: f64 = 0.5e12;
 /// Gain of `int8_matmul` on that GPU.

@@ -19,12 +19,12 @@ use crate::base_size::{Base, Streamed};
 use crate::int8::Int8Use;
 use crate::run::Run;
 use crate::run_plan::{LEAST_PASS_TOKENS, may_split};
+use crate::step_time::GPU_RATE;
 use crate::{EvalSizing, HostMemory, estimate_host, estimate_training, pass_tokens};
 
 /// Rate of copies where no agent has measured one: a slot of 16 lanes of PCIe 3.0, or 8 of PCIe 4.0.
 const BUS_BYTES_PER_SECOND: f64 = 12e9;
-/// Assumed rates of the GPU, which are those that `bench/gpu/predict` gives an RTX 3080.
-const FLOPS_PER_SECOND: f64 = 45e12;
+/// Assumed rate of the GPU's memory, which is that of an RTX 3080.
 const MEMORY_BYTES_PER_SECOND: f64 = 600e9;
 /// Tokens of a prompt with its answer, where nothing tells them.
 const ANSWER_TOKENS: usize = 2048;
@@ -111,8 +111,7 @@ impl Streaming {
         let sized = |level: StreamingLevel| {
             let recipe = level.applied_to(model, recipe);
             // Forward, recomputed and backward, with two operations for each multiply-add.
-            let seconds =
-                6.0 * work * pass_tokens(model, &recipe, device) as f64 / FLOPS_PER_SECOND;
+            let seconds = 6.0 * work * pass_tokens(model, &recipe, device) as f64 / GPU_RATE;
             let host = estimate_host(model, &recipe, device);
             (StreamingLevel { need: need(&recipe), host, ..level }, seconds)
         };

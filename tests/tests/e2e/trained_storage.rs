@@ -95,6 +95,17 @@ fn local_commands_but_eval_quantise_the_base_only_if_it_does_not_fit() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn a_server_whose_longest_prompt_would_not_fit_does_not_start() {
+    let lab = with_local_adapter();
+    // The weights and the cache take 347 MiB.
+    let line = "serve sft --device cuda --listen 127.0.0.1:0 --quantization as-stored \
+                --kv-cache-tokens 4096 --max-num-batched-tokens 4096";
+    let said = run(&lab, 380, line, false);
+    assert!(said.contains("out of memory") && said.contains("--max-num-batched-tokens"), "{said}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn a_chat_quantises_a_base_that_loads_but_leaves_no_room_for_an_answer() {
     let lab = with_local_adapter();
     let chat = |mib: u64, typed: &str, flags: &str| {

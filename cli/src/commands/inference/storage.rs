@@ -3,8 +3,9 @@
 //! `eval` quantises the base as the training did. For the other commands, the base stays as its files
 //! store it wherever that works. Otherwise it is quantised as in the result's training: at once if its
 //! weights alone exceed the memory, and else after a try has run out of memory.
-//! No estimate decides, because it would change the numbers of runs that just fit. If that is
-//! not enough and the training had `layer_offloading`, blocks stream from host memory by the same rule.
+//! An estimate would change the numbers of runs that just fit, so it decides only for a server, which cannot try
+//! again at a request. If quantising is not enough and the training had `layer_offloading`, blocks stream from host
+//! memory by the same rule.
 
 use std::path::{Path, PathBuf};
 

@@ -78,15 +78,18 @@ pub(super) fn details(job: &JobView) -> Value {
         correction: record.correction.as_f64(),
         error: record.error().map(Ratio::as_f64),
     });
-    to_json(&Details {
+    let mut details = to_json(&Details {
         line,
         sweep_values: sweep_values(job, &recipe),
         inputs: to_json(&JobInputs(&job.inputs).without_commits()),
-        recipe: &recipe,
+        recipe: Value::Null,
         vram_bytes_needed: job.estimate.total().0,
         attempts: attempts.collect(),
         loss: JobSummary::from(job).loss,
-    })
+    });
+    // The conversion would copy the recipe, which is most of a job.
+    details["recipe"] = recipe;
+    details
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -99,7 +102,7 @@ struct Details<'a> {
     /// The input files, each with `role`, `name`, `blob` and `bytes`.
     inputs: Value,
     /// The recipe.
-    recipe: &'a Value,
+    recipe: Value,
     vram_bytes_needed: u64,
     /// [The latest attempts that have ended](#attempts).
     attempts: Vec<AttemptJson<'a>>,

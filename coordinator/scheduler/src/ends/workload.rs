@@ -1,6 +1,6 @@
 //! Jobs that sweeps and stages have and will have, in a copy of the state that a forecast can read.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
@@ -215,7 +215,7 @@ impl<'a> WorkloadBuilder<'a> {
         let work = match work {
             StageWork::Job { spec } => {
                 let job = self.later_job(user, (**spec).clone());
-                Work { trials: vec![self.later_trial(job)], ..Work::default() }
+                Work { trials: vec![self.later_trial(job, State::foresee)], ..Work::default() }
             }
             StageWork::Sweep { .. } if self.planned_sweeps == PLANNED_SWEEPS_MAX => {
                 return Err(TOO_LARGE.into());
@@ -263,9 +263,11 @@ impl<'a> WorkloadBuilder<'a> {
             (!self.guesses_speeds || state.fits_any_gpu(&spec)).then(|| self.later_job(user, spec))
         };
         let jobs: Vec<Option<Job>> = next.jobs.into_iter().map(staying).collect();
-        for UpcomingTrial { job, first, rung, ignores_budget } in next.trials {
-            if let Some(job) = jobs[job].clone() {
-                trials.push(Trial { first, rung, ignores_budget, ..self.later_trial(job) });
+        let mut foreseen = HashSet::new();
+        for UpcomingTrial { job: kind, first, rung, ignores_budget } in next.trials {
+            if let Some(job) = jobs[kind].clone() {
+                let add = if foreseen.insert(kind) { State::foresee } else { State::foresee_again };
+                trials.push(Trial { first, rung, ignores_budget, ..self.later_trial(job, add) });
             }
         }
         Ok(Work { rules: self.rules(&search, sweep), trials, ..Work::default() })
@@ -324,9 +326,9 @@ impl<'a> WorkloadBuilder<'a> {
         Job { steps_total, ..self.state.unsubmitted_job(spec, self.now_ms) }
     }
 
-    fn later_trial(&mut self, job: Job) -> Trial {
+    fn later_trial(&mut self, job: Job, foresee: fn(&mut State, Job)) -> Trial {
         let trial = Trial::new(JobId(self.future.last_job().0 + 1), job.steps_total);
-        self.future.foresee(Job { id: trial.job, ..job });
+        foresee(&mut self.future, Job { id: trial.job, ..job });
         trial
     }
 

@@ -23,6 +23,8 @@ pub struct IdleFleet {
     /// Agents that are not connected. They give no answer, but a job may wait for them rather than offload.
     away: BTreeSet<AgentName>,
     speeds: Option<SpeedSummary>,
+    /// The user's limit of GPUs.
+    pub(crate) gpus_max: Option<u32>,
 }
 
 /// Answer of placement on a job and one GPU of an [`IdleFleet`].
@@ -96,6 +98,12 @@ impl IdleFleet {
     #[must_use]
     pub fn with_speeds(self, speeds: Option<SpeedSummary>) -> Self {
         Self { speeds, ..self }
+    }
+
+    /// Returns the fleet for a user with this limit of GPUs.
+    #[must_use]
+    pub fn with_gpus_max(self, gpus_max: Option<u32>) -> Self {
+        Self { gpus_max, ..self }
     }
 
     /// Returns the fleet with the buses and the lockable memory that its agents have measured.
@@ -211,6 +219,7 @@ impl IdleFleet {
             is_any_agent,
             away: BTreeSet::new(),
             speeds: None,
+            gpus_max: None,
         }
     }
 

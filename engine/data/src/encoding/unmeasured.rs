@@ -12,6 +12,7 @@ use super::shorten::{Shortener, read};
 use crate::chat::conversation::Role;
 use crate::chat::template::sandbox;
 use crate::format::checks::Finding;
+use crate::format::is_cut;
 use crate::format::{Line, Parser, Purpose, Sample};
 
 /// Tokens that a chat template may write only before an answer that is still to come, such as `<think>`.
@@ -86,7 +87,7 @@ pub(super) fn may_become_tie(line: &Line) -> bool {
     let has_cut_text = |sample: &Sample| match sample {
         Sample::Chat { conversation, completion_from } => {
             let mut answer = conversation.messages.iter().skip(completion_from.unwrap_or(0));
-            answer.any(|it| matches!(it.role, Role::User | Role::Tool))
+            answer.any(|it| is_cut(it.role))
         }
         _ => false,
     };

@@ -90,10 +90,13 @@ fn input_of(turn: &mut Value) -> Option<&mut Value> {
     }
     let (author, content) =
         if turn["role"].is_null() { ("from", "value") } else { ("role", "content") };
-    match Role::of(turn[author].as_str()?)? {
-        Role::User | Role::Tool => turn.get_mut(content),
-        Role::System | Role::Assistant => None,
-    }
+    let role = Role::of(turn[author].as_str()?)?;
+    turn.get_mut(content).filter(|_| is_cut(role))
+}
+
+/// Returns whether the cut of a prompt shortens the messages of a role.
+pub(crate) fn is_cut(role: Role) -> bool {
+    matches!(role, Role::User | Role::Tool)
 }
 
 #[cfg(test)]

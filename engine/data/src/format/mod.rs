@@ -49,7 +49,7 @@ pub use self::calls::{looks_like_calls, part_in_layout_of_calls};
 pub(super) use self::chats::turn;
 use self::checks::{Finding, flags, pairs, passages};
 use self::columns::Columns;
-pub(super) use self::cut::Cut;
+pub(super) use self::cut::{Cut, is_cut};
 pub use self::detect::{format_with_preferences, question_and_answer};
 use self::filled::Filled;
 use self::generated::Ending;

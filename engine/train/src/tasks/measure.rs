@@ -113,7 +113,10 @@ impl Measurement<'_> {
             let together = || rest[..count].iter().map(|it| it.1);
             let found = match &cached {
                 Some(cached) => cached[all.len()..][..count].to_vec(),
-                None => self.likelihoods(together().map(|it| it.1)).map_err(at(&first.item))?,
+                None => match self.likelihoods(together().map(|it| it.1)) {
+                    Err(error) if count == 1 => Err(at(&first.item)(error)),
+                    found => found,
+                }?,
             };
             together().zip(&found).for_each(|((texts, _), found)| scores.count_texts(texts, found));
             all.extend(found);
@@ -300,8 +303,8 @@ impl Measurement<'_> {
     }
 }
 
-/// Returns how many of the first groups of rows are measured together: single rows for about a pass, or else one
-/// group. Rows that begin alike fill a pass only with more than its tokens.
+/// Returns how many of the first groups of rows are measured together: single rows without images for about a pass,
+/// or else one group. Rows that begin alike fill a pass only with more than its tokens.
 fn measured_together<'a>(
     groups: impl Iterator<Item = &'a [TokenRow]>,
     pass_tokens: usize,
@@ -310,7 +313,7 @@ fn measured_together<'a>(
     let fits = |rows: &&[TokenRow]| {
         let [row] = rows else { return false };
         tokens += row.input_ids.len();
-        tokens <= 2 * pass_tokens
+        tokens <= 2 * pass_tokens && row.image_runs().is_empty()
     };
     groups.take_while(fits).count().max(1)
 }

@@ -241,20 +241,18 @@ impl Loader {
         let mut too_large = None;
         if let Some(free) = ops.free_memory()? {
             limits = sizing.on_gpu(spec, free);
-            // One piece leaves no gaps between tensors. Adapters take their memory when they load.
-            let mut bare = sizing;
-            bare.adapter_bytes = ByteSize(0);
-            let need = bare.need(spec, &limits);
-            ops.preallocate(need.min(free).0)?;
-            let DecodeLimits { cache_tokens, sequences, .. } = limits;
-            let message = format!(
-                "out of memory: the model with a KV cache of {cache_tokens} tokens needs {need}, and {free} of the GPU are free"
-            );
-            let mut hint = "lower --kv-cache-tokens or --max-num-seqs".to_owned();
-            if !quantization.is_some_and(Quantization::quantizes) {
-                hint.push_str(", or give --quantization nf4");
+            let need = sizing.need_at_start(spec, &limits);
+            // The driver's context has taken its part of the GPU already.
+            let tensors = ByteSize(need.total().0 - need.runtime.0);
+            let failure = out_of_memory(&limits, tensors, free, quantization);
+            // The model and the cache alone may fit, but a long prompt would then fail.
+            if tensors > free {
+                return Err(failure);
             }
-            too_large = Some(Failure::new("out_of_memory", message).hint(hint));
+            // One piece leaves no gaps between tensors.
+            ops.preallocate(need.total().min(free).0)?;
+            too_large = Some(failure);
+            let DecodeLimits { cache_tokens, sequences, .. } = limits;
             self.output.note(&format!(
                 "{free} of the GPU are free: {sequences} answers at a time share a KV cache of {cache_tokens} tokens"
             ));
@@ -273,6 +271,23 @@ impl Loader {
             _ => Failure::from(error),
         })
     }
+}
+
+fn out_of_memory(
+    limits: &DecodeLimits,
+    need: ByteSize,
+    free: ByteSize,
+    quantization: Option<Quantization>,
+) -> Failure {
+    let message = format!(
+        "out of memory: the model with a KV cache of {} tokens needs {need}, and {free} of the GPU are free",
+        limits.cache_tokens
+    );
+    let mut hint = "lower --kv-cache-tokens, --max-num-batched-tokens or --max-num-seqs".to_owned();
+    if !quantization.is_some_and(Quantization::quantizes) {
+        hint.push_str(", or give --quantization nf4");
+    }
+    Failure::new("out_of_memory", message).hint(hint)
 }
 
 /// Loads the model, opens the routes and prints their address. Returns only with an error.

@@ -21,6 +21,7 @@ const PIECES_MAX: usize = 1024;
 
 const ONE_GPU: &str = "only one GPU can run the job";
 const SHORT_STEPS: &str = "a step is too short beside the transfers of the adapter";
+const AT_GPU_LIMIT: &str = "the user's limit of GPUs is reached";
 const SAME_CORES: &str = "its agent computes on the same CPU";
 
 /// Predicted effect of workers on the steps of a training.
@@ -87,7 +88,9 @@ pub fn expected_gain(
             let obstacle = obstacle.filter(|it| !(have_share && *it == Obstacle::Unreachable));
             let shares_cores = agent.family.device == Device::Cpu
                 && trainers.iter().any(|it| shares_host(it, agent));
+            let is_at_limit = fleet.gpus_max.is_some_and(|max| trainers.len() >= max as usize);
             let why = obstacle.map(|it| it.to_string());
+            let why = why.or_else(|| is_at_limit.then(|| AT_GPU_LIMIT.into()));
             match why.or_else(|| shares_cores.then(|| SAME_CORES.into())) {
                 Some(why) => {
                     left_out.get_or_insert_with(|| format!("`{}` fits, but {why}", agent.name));

@@ -16,8 +16,13 @@ impl State {
     /// Adds or replaces a job that a forecast may queue later. Its class exists from now on, even
     /// without a waiting job.
     pub(crate) fn foresee(&mut self, job: Job) {
-        self.next_job = self.next_job.max(job.id.0);
         self.index.classes.entry(JobClass::of(&job)).or_default();
+        self.foresee_again(job);
+    }
+
+    /// Does the same for a job that differs from a foreseen one only in its ID.
+    pub(crate) fn foresee_again(&mut self, job: Job) {
+        self.next_job = self.next_job.max(job.id.0);
         self.jobs.insert(job.id, job.into());
     }
 

@@ -33,9 +33,13 @@ fn with_sweep(offers: Vec<Offer>, tokens: u64, pairs: &[&str]) -> Outcome {
 }
 
 fn with_sweep_on(offers: Vec<Offer>, rows: &Rows, pairs: &[&str]) -> Outcome {
+    with_sweep_in(fleet_of(offers), rows, pairs)
+}
+
+fn with_sweep_in(fleet: MeasuredFleet, rows: &Rows, pairs: &[&str]) -> Outcome {
     let mut draft = draft(&[&["load_in_4bit=true"], pairs].concat());
     sweep::describe(&mut draft, 1.0, false);
-    let target = Target::of_fleet(fleet_of(offers), &Requirements::default()).unwrap();
+    let target = Target::of_fleet(fleet, &Requirements::default()).unwrap();
     let fitted = run::describe(&mut draft, &qwen(), &target, rows, 16).unwrap();
     sweep::complete(&mut draft, false, &fitted, rows).unwrap();
     let keys = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
@@ -50,6 +54,19 @@ fn long_rows_get_all_idle_gpus_and_one_trial_continues() {
     assert!(keys.use_idle_gpus == Some(true) && summary.contains("bits"), "{summary}");
     assert_eq!((sweep.strategy, sweep.rungs), (Some(SweepStrategy::Asha), Some(vec![0.333])));
     assert_eq!((sweep.max_trials, sweep.reduction_factor), (Some(5), Some(5)));
+}
+
+#[test]
+fn the_gain_counts_only_the_gpus_that_the_user_may_have() {
+    let outcome = |gpus_max| {
+        let mut fleet = fleet_of(machines(5));
+        fleet.gpus_max = Some(gpus_max);
+        with_sweep_in(fleet, &rows_of(880), &[])
+    };
+    assert_eq!(outcome(2).gain.unwrap().gpus, 2);
+    let Outcome { keys, gain, .. } = outcome(1);
+    assert!(gain.unwrap().obstacle.unwrap().contains("limit of GPUs"));
+    assert_eq!(keys.use_idle_gpus, None);
 }
 
 #[test]
