@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use unicode_general_category::{GeneralCategory, get_general_category};
 
 /// Members apply this limit to entries of the log, so another value needs a new protocol number.
 pub const TAGS_MAX: usize = 20;
@@ -115,7 +116,7 @@ fn check_tags<'a>(
     let is_valid = |tag: &str| {
         tag.starts_with(char::is_alphanumeric)
             && tag.chars().count() <= TAG_CHARS_MAX
-            && tag.chars().all(|it| it.is_alphanumeric() || TAG_SYMBOLS.contains(it))
+            && tag.chars().all(|it| is_in_word(it) || TAG_SYMBOLS.contains(it))
     };
     let Some(tag) = tags.find(|tag| !is_valid(tag)) else { return Ok(()) };
     let shown: String = tag.escape_debug().take(2 * TAG_CHARS_MAX).collect();
@@ -125,11 +126,31 @@ fn check_tags<'a>(
     )))
 }
 
+/// Counts combining marks too, such as the virama in `हिन्दी`.
+fn is_in_word(letter: char) -> bool {
+    use GeneralCategory::{NonspacingMark, SpacingMark};
+    letter.is_alphanumeric() || matches!(get_general_category(letter), NonspacingMark | SpacingMark)
+}
+
 fn check_note(note: &str) -> Result<(), AnnotationError> {
     match note.chars().count() {
         0..=NOTE_CHARS_MAX => Ok(()),
         count => Err(AnnotationError(format!(
             "the note has {count} characters, expected at most {NOTE_CHARS_MAX}"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tag_may_have_combining_marks_after_its_first_letter() {
+        let is_tag = |tag: &str| Annotation::new([tag.to_owned()], String::new()).check().is_ok();
+        assert_eq!(
+            ["हिन्दी", "e\u{301}", "\u{301}e", "a\u{202e}"].map(is_tag),
+            [true, true, false, false]
+        );
     }
 }

@@ -2,6 +2,7 @@
 "use strict";
 const fs = require("node:fs");
 const path = require("node:path");
+const { withPatched } = require("./fleet.cjs");
 
 const TOPICS = { card: "card", cash: "money", loan: "credit", fee: "charge", rate: "interest", login: "password", mail: "letter", app: "phone", limit: "maximum", close: "account" };
 const QUESTIONS = ["Where is my", "Help with the", "I ask about a", "What about my", "Tell me of the", "Please check my", "I lost the", "Change my", "Explain this", "Show me the", "I need a new", "Is this my"];
@@ -67,7 +68,8 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   await shows(IDS, good);
 
   // Smoothing and axes, on seeded curves.
-  check("smoothing invents no value, and ticks stay on their axis", await page.evaluate(() => {
+  check("smoothing invents no value, and ticks stay on their axis", await page.evaluate(async () => {
+    const { logTicks, rangeOf, smooth, ticks } = await asset("scales.js");
     let seed = 1;
     const random = () => (seed = seed * 48271 % 2147483647) / 2147483647;
     return Array.from({ length: 200 }, (_, length) => {
@@ -115,7 +117,7 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   for (const odd of ["from=9&to=3&y.loss=a,b&smoothing=-1&offset=999", "from=999999&log=loss&y.loss=-1,1"]) await visit(`/jobs/${good}?${odd}`, "#row-count");
   await visit(`/jobs/${long}`, `${LOSS} .band`);
   await page.type("#to", "200\n");
-  await wait("the single steps of a zoom", () => page.evaluate(() => curves.loss[199]?.[0] === 200));
+  await wait("the single steps of a zoom", () => page.$eval(`${LOSS} .raw`, (line) => line.getAttribute("d").split("L").filter((it) => parseFloat(it) <= line.ownerSVGElement.parentNode.ownerSVGElement.clientWidth).length >= 199));
   await visit(`/sweeps/${scored}`, "#curves .dot");
   check("a sweep's chart has its winner", await page.$$eval("#curves .dot", (dots) => dots.every((dot) => dot.cy.baseVal.value > 0 && dot.cy.baseVal.value < dot.ownerSVGElement.height.baseVal.value)));
   await visit("/sweeps", "tbody");
@@ -129,13 +131,12 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   check("the base and the baseline stand beside the result", await text(ACCURACY) === `${[report.analysis, report.base].map(figures)},${percent(accuracy.baselines[0].value)} %,,`, await text(ACCURACY));
   check("macro F1 has an interval", (await text("[data-metric=macro_f1] td.inline")).startsWith(`${f1.value.toFixed(4)},40 rows,${f1.low.toFixed(4)} to ${f1.high.toFixed(4)}`));
   await shows("#contrasts p", report.contrasts.map((it) => `${it.text}.`));
-  check("marked parts stay text", await page.evaluate(() => shown(marked([{ text: "<b>", changed: true }]))) === '<p class="said"><ins>&#60;b&#62;</ins></p>');
   await shows(ROWS, numbers(report).slice(0, 20));
   check("rows stay text", !await page.$("#main img") && (await text("#rows")).includes("<img src=x>\\u{202e}"));
   await press("#all-classes");
   await shows("#classes td:first-child", report.analysis.labels.classes.map(({ label }) => label));
   await page.select("#verdict", "any");
-  await page.locator("#rows-next[data-offset]").click();
+  await page.locator("#rows-next[aria-disabled=false]").click();
   await reload(ROWS);
   await shows(ROWS, Array.from({ length: 20 }, (_, i) => 21 + i));
   await press("#confusions td button");
@@ -165,13 +166,15 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   // A conversation with tools, whose results stay text.
   const call = { role: "assistant", content: "", tool_calls: [{ function: { name: "sql", arguments: { id: 1 } } }] };
   const episode = { answer: "", messages: [call, { role: "tool", content: MARKUP }, call], unanswered: "iterations" };
-  await page.evaluate((row) => fill("#outcome", html`<table><tr>${answerCell(row, [{ text: "last" }], "Answer", true)}</tr></table>`), episode);
-  const turns = await texts("#outcome .said");
-  check("an answer follows its calls and results", turns.join("|") === 'sql({"id":1})|<img src=x>\\u{202e}|last' && /got no results/.test(await text("#outcome td")), turns.join("|"));
-  await page.evaluate(() => {
-    Object.assign(data.job.summary.results, { "tools/call_frequency": 1.2, "tools/failure_frequency": 0.03, "tools/turns": 2.2, "tools/unanswered_ratio": 0 });
-    fill("#figures", figures());
-  });
+  await page.evaluate(async (row) => {
+    const [{ render }, { judged }] = [await asset("render.js"), await asset("answer-table.js")];
+    render(judged(row, [{ text: "<b>", changed: true }], true), document.body.appendChild(Object.assign(document.createElement("div"), { id: "episode" })));
+  }, episode);
+  check("marked parts stay text", await text("#episode ins") === "<b>");
+  const turns = await texts("#episode .said");
+  check("an answer follows its calls and results", turns.join("|") === 'sql({"id":1})|<img src=x>\\u{202e}|<b>' && /got no results/.test(await text("#episode")), turns.join("|"));
+  const withTools = ({ job }) => Object.assign(job.summary.results, { "tools/call_frequency": 1.2, "tools/failure_frequency": 0.03, "tools/turns": 2.2, "tools/unanswered_ratio": 0 });
+  await withPatched(page, /api\/jobs\/\d+\?/, withTools, () => reload("#tool-use"));
   check("the metrics of tools share one figure", await text("#tool-use dd") === "1.20per completion, 3.0 % failed" && !/Turns|tools\//.test(await text("#figures")), await text("#figures"));
 
   // Tags and note.
@@ -201,6 +204,8 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   await visit(`/jobs/${good}`, ROWS, viewer);
   check("a reader sees answers, and cannot edit", !await viewer.$("#annotate, #origin a"));
   fleetune(["job", "share", String(good), "--with", "vic", "--undo"]);
+  await wait("the end of the share", async () => await text("h1", viewer) === "This page cannot be shown");
+  await viewer.goto("about:blank");
   expectErrors(null);
 
   // A scorer lists its worst rows, with their differences marked.

@@ -49,6 +49,23 @@ function userOf(page, { base, wait }) {
   };
 }
 
+/** Lets `patch` change the JSON of the replies whose path matches `pattern`, on the page that `visit` opens. */
+async function withPatched(page, pattern, patch, visit) {
+  const install = (pattern, patch) => {
+    const fetchReal = window.fetch;
+    window.fetch = async (path, options) => {
+      const reply = await fetchReal(path, options);
+      if (!pattern.test(path)) return reply;
+      const json = await reply.json();
+      patch(json);
+      return Response.json(json);
+    };
+  };
+  const { identifier } = await page.evaluateOnNewDocument(`(${install})(${pattern}, ${patch})`);
+  await visit();
+  await page.removeScriptToEvaluateOnNewDocument(identifier);
+}
+
 async function testFleet(tools) {
   const { page, viewer, fleetune, check } = tools;
   const { text, shows, visit, press } = userOf(page, tools);
@@ -59,7 +76,7 @@ async function testFleet(tools) {
   const bookings = await text(".bookings tbody tr");
   check("bookings are listed as text", /ann.*active.*<img src=x>.*desk.*\|.*bob.*waiting/.test(bookings), bookings);
   const stages = await text(".stages li");
-  check("a pipeline has its stages", /^sft running job \d+\|merged waiting after sft$/.test(stages), stages);
+  check("a pipeline has its stages", /^sft queued job \d+\|merged waiting after sft$/.test(stages), stages);
   check("a stage links to its job", (await page.$('.stages a[href^="/jobs/"]')) !== null);
 
   const other = userOf(viewer, tools);
@@ -99,7 +116,10 @@ async function testSweep(tools) {
   await page.waitForFunction(() => !document.querySelector("dialog"));
   await press("#retry");
   await shows("#progress dd", /^0\|0\|2\|0\|0\|/);
-  const settings = await page.evaluate(async (name) => (await api(`/api/sweeps/${name}`)).settings, sweep);
+  const settings = await page.evaluate(
+    async (name) => (await (await fetch(`/api/sweeps/${name}`)).json()).settings,
+    sweep,
+  );
   const isSet = settings.priority === 3 && settings.max_concurrent === 2;
   check("a sweep gets a retry, a priority and a concurrency", isSet, JSON.stringify(settings));
   fleetune(["sweep", "cancel", sweep]);
@@ -129,7 +149,8 @@ async function testStops(tools) {
   check("a viewer cannot stop a pipeline", (await viewer.$(button)) === null);
   await visit("/pipelines", button);
   await press(button);
-  await Promise.all([page.waitForNavigation(), press(confirm)]);
+  await press(confirm);
+  await shows(button, /^$/);
   const ended = await wait("the stop", () => {
     const pipeline = fleetune(["pipeline", "show", "halted"]);
     return pipeline.phase !== "running" && pipeline;
@@ -143,4 +164,4 @@ async function test(tools) {
   await testStops(tools);
 }
 
-module.exports = { prepare, test, userOf };
+module.exports = { prepare, test, userOf, withPatched };

@@ -61,7 +61,8 @@ async function test(tools, sweep) {
   check("test and validation scores stand apart", parts === "Varied|Validation|Test on test.jsonl|Training", parts);
   await testCurves({ ...tools, text }, "[data-chart=loss]", groups);
   await testScores({ ...tools, text }, study);
-  const mean = await page.evaluate(() => {
+  const mean = await page.evaluate(async () => {
+    const { meanCurve } = await asset("scales.js");
     const line = (steps, slope) => steps.map((step) => [step, slope * step]);
     return meanCurve([line([0, 2, 4], 1), line([1, 5], 2), undefined, line([2, 9], 3)]).join("|");
   });

@@ -9,6 +9,7 @@ const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
 const fleet = require("./fleet.cjs");
 const groups = require("./groups.cjs");
+const live = require("./live.cjs");
 const models = require("./models.cjs");
 const manual = require("./pictures.cjs");
 const seeds = require("./seeds.cjs");
@@ -104,7 +105,12 @@ async function main() {
   const open = async () => {
     const page = await (await browser.createBrowserContext()).newPage();
     page.setDefaultTimeout(120_000);
-    page.on("request", (request) => hosts.add(new URL(request.url()).host));
+    await page.evaluateOnNewDocument(() => Object.assign(window, {
+      $: (selector, within = document) => within.querySelector(selector),
+      $$: (selector) => [...document.querySelectorAll(selector)],
+      asset: (name) => import(new URL(name, document.querySelector("[rel=stylesheet]").href)),
+    }));
+    page.on("request", (request) => request.url().startsWith("http") && hosts.add(new URL(request.url()).host));
     page.on("pageerror", (error) => errors.push(`${page.url()}: ${error}`));
     page.on("console", (line) => line.type() === "error" && !(expected && line.text().includes(expected)) && errors.push(`${page.url()}: ${line.text()}`));
     return page;
@@ -112,7 +118,7 @@ async function main() {
   const text = (page, selector) => page.$eval(selector, (element) => element.textContent);
   const signIn = async (page, token) => {
     await page.goto(`${base}/sign-in`);
-    await page.type("#token", token);
+    await page.locator("#token").fill(token);
     await Promise.all([page.waitForNavigation(), page.click("form button")]);
     await page.waitForSelector("h1");
   };
@@ -141,14 +147,14 @@ async function main() {
   expected = "401";
   const stranger = await open();
   await stranger.goto(`${base}/jobs/${long}`);
-  await wait("the sign-in page", () => stranger.url().endsWith("/sign-in"));
-  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/registry", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
+  await stranger.waitForSelector("#token");
+  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/registry", "/api/results", "/api/revision", "/api/sweeps", "/events/fleet", "/metrics"];
   const answers = await stranger.evaluate((paths) => Promise.all(paths.map(async (path) => (await fetch(path)).status)), asked);
   check("a stranger sees nothing", answers.every((status) => status === 401), answers.join(" "));
   await stranger.type("#token", "fleetune-user-0-0");
   await stranger.click("form button");
   await wait("a refusal", () => text(stranger, "#refused"));
-  check("a wrong token is refused", stranger.url().endsWith("/sign-in"), await text(stranger, "#refused"));
+  check("a wrong token is refused", stranger.url().includes("/sign-in?next="), await text(stranger, "#refused"));
   expected = null;
 
   // An admin watches a running job.
@@ -162,12 +168,13 @@ async function main() {
   const [curveBefore, stepBefore] = [await curve(), await step()];
   await wait("a longer curve", async () => await curve() !== curveBefore && await step() !== stepBefore, 30);
   check("a curve grows", true, `step ${stepBefore}, then ${await step()}`);
+  await live.testSteadiness({ page, base, check, wait }, long);
 
   // Every page at four widths, and in both colour schemes.
   await wait("the sweep", () => fleetune(["sweep", "show", sweep]).phase === "ended", 120);
   await wait("the first job", () => fleetune(["job", "show", String(done)]).phase === "succeeded", 60);
   await wait("the job with rewards", () => fleetune(["job", "show", String(rewarded)]).phase === "succeeded", 60);
-  const pages = { fleet: "/", machine: "/agents/attic", pipelines: "/pipelines", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
+  const pages = { fleet: "/", machine: "/agents/attic", pipelines: "/pipelines", pipeline: "/pipelines/release", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
   await analysis.evaluate({ fleetune, wait }, study);
   Object.assign(pages, { "job-rewards": `/jobs/${rewarded}`, job: `/jobs/${study.good}`, evaluation: `/jobs/${study.evaluation}`, generation: `/jobs/${study.generation}`, differences: `/compare?jobs=${study.good},${study.weak},${study.twin}` });
   const lastParts = { job: "#rows table", evaluation: "#rows table", differences: "#rows .difference", generation: "#outcome table" };
@@ -256,12 +263,14 @@ async function main() {
   await page.waitForSelector("[data-chart=kl] path.line");
   const figures = await page.$$eval("#figures dt", (names) => names.map((name) => name.textContent).join());
   check("reward comes first", figures.startsWith("Reward,Validation reward,KL,Completion length") && !/loss/i.test(figures) && await text(page, "#leading h3") === "Reward", figures);
-  const byEnvironment = JSON.stringify({ task: "grpo", environment_factory: "game.py:Game" });
-  check("an environment counts as a reward", await page.evaluate((recipe) => { data.job.recipe_json = recipe; return hasRewards(); }, byEnvironment));
+  const byEnvironment = { job_kind: "train", recipe_json: JSON.stringify({ task: "grpo", environment_factory: "game.py:Game" }) };
+  check("an environment counts as a reward", await page.evaluate(async (job) => (await asset("job-figures.js")).hasRewards(job), byEnvironment));
   const { answers: sent } = fleetune(["job", "show", String(rewarded)]).samples;
   const rewards = await page.$$eval("#samples td.n", (cells) => cells.map((cell) => Number(cell.textContent)));
   check("sample answers have their rewards", sent.length === 4 && rewards.join() === sent.map((it) => it.reward).join() && await text(page, "#samples tbody th") === sent[0].prompt, rewards.join());
-  await page.evaluate(() => { Object.assign(samples.answers[0], { completion: "<img src=x>\u202e\x1b\n", rewards: { "<img>": 1 } }); drawSamples(); });
+  const withMarkup = ({ samples }) => Object.assign(samples.answers[0], { completion: "<img src=x>\u202e\x1b\n", rewards: { "<img>": 1 } });
+  await fleet.withPatched(page, /api\/jobs\/\d+\?/, withMarkup, () => page.reload());
+  await page.waitForSelector("#samples");
   check("sample answers stay text", await page.$("#samples img") === null && await text(page, "#samples td .said") === "<img src=x>\\u{202e}\\u{1b}\n");
 
   // The filters of the results stay in the address.
@@ -286,7 +295,8 @@ async function main() {
   const question = "What is <b>this</b>?", columns = await ask(question);
   check("two results and their base answer", columns.length === 3 && columns[0].said && columns.every((it) => !it.error && it.top === columns[0].top)
     && columns[0].title.startsWith("Base of") && await text(page, ".answers h3") === question, JSON.stringify(columns).slice(0, 300));
-  const whole = await page.evaluate(async (content, id) => (await api("/v1/chat/completions", { model: `job:${id}`, messages: [{ role: "user", content }], max_tokens: 256, temperature: 0 })).choices[0].message.content,
+  const whole = await page.evaluate(async (content, id) => (await (await fetch("/v1/chat/completions", { method: "POST", headers: { "content-type": "application/json" },
+    body: JSON.stringify({ model: `job:${id}`, messages: [{ role: "user", content }], max_tokens: 256, temperature: 0 }) })).json()).choices[0].message.content,
     question, Number.parseInt(columns[1].title));
   check("a column has the answer of its result", columns[1].said === whole);
 
@@ -302,7 +312,8 @@ async function main() {
       stream(said("cut")),
       Response.json({ error: { message: "no such model" } }, { status: 404 }),
     ];
-    window.fetch = async () => replies.shift();
+    const fetchReal = window.fetch;
+    window.fetch = async (path, options) => path.startsWith("/v1") ? replies.shift() : fetchReal(path, options);
   });
   const odd = [...await ask("One"), ...await ask("Two")].map((it) => `${it.said}|${it.error ?? ""}`);
   check("answers stay text, and errors are shown", odd.join() === "<img src=x> é\n|,half|<i>gone</i>,cut|the answer broke off; ask again,|no such model", JSON.stringify(odd));
@@ -312,7 +323,7 @@ async function main() {
   await page.goto(`${base}/new?from=${done}`);
   await page.waitForSelector("#total");
   const before = await text(page, "#total");
-  const edit = (change) => page.$eval("#recipe", (area, change) => { area.value += change; area.oninput(); }, change);
+  const edit = (change) => page.$eval("#recipe", (area, change) => { area.value += change; area.dispatchEvent(new Event("input")); }, change);
   await edit("\nper_device_train_batch_size: 64\n");
   await wait("another estimate", async () => await page.$("#total") && await text(page, "#total") !== before);
   check("memory follows the recipe", true, `${before}, then ${await text(page, "#total")}`);
@@ -354,17 +365,13 @@ async function main() {
 
   await groups.testGeneration(tools);
 
-  // The page says that the coordinator is gone, and recovers.
+  const second = await open();
+  await signIn(second, fleetune(["token", "create", "--user", "sam"]).token);
+  Object.assign(tools, { second, expectErrors: (text) => { expected = text; } });
+  await live.test(tools, { study, done, sweep });
+
   expected = "ERR_";
-  await page.goto(`${base}/`);
-  await page.waitForSelector("h1");
-  await pause(1500);
-  coordinator.kill("SIGKILL");
-  await page.waitForSelector("#lost:not([hidden])", { timeout: 60_000 });
-  check("a lost coordinator is noticed", await (await page.$("#lost")).isVisible());
-  start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]);
-  await page.waitForSelector("#lost[hidden]", { timeout: 30_000 });
-  check("the page recovers", true);
+  await live.testOutage(tools, registered, { stop: () => coordinator.kill("SIGKILL"), start: () => start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]) });
 
   check("no errors in the console", errors.length === 0, errors.slice(0, 5).join("\n"));
   check("no other host is asked", [...hosts].every((host) => host === `127.0.0.1:${port}`), [...hosts].join(" "));

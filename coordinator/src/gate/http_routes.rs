@@ -4,8 +4,8 @@
 
 use axum::http::Method;
 use fleetune_proto::routes::rule::{
-    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, READ_MODELS, RESUME, Rule, SET_ALIAS, STOP,
-    STOP_PIPELINE, STOP_SWEEP, SUBMIT, allow, read,
+    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, READ_MODELS, REGISTER, RESUME, Rule, SET_ALIAS,
+    STOP, STOP_PIPELINE, STOP_SWEEP, SUBMIT, allow, read,
 };
 use fleetune_shared::Endpoint;
 use fleetune_shared::Role::{self, Submitter};
@@ -105,14 +105,16 @@ A job with `use_idle_gpus` has `agents`: those that work on it, or after its end
 The query takes these keys:
 
 - `phase`: one phase.
+- `status`: one word of a job in tables, such as `stopped`.
 - `tag`: tags with commas, which must all match.
-- `find`: words in the number, name, user, agent, sweep, pipeline, tags, note or `--set` values.
+- `find`: words in the number, name, user, agent, GPU, sweep, pipeline, tags, note or `--set` values.
 - `sort`: `id`, `name`, `phase`, `user`, `agent`, `steps`, `ended_ms` or an `eval_*` metric, after
     `-` for descending order. Jobs without the value come last. The default is `-id`.
+- `scores`: `validation` or `test`, to sort by the metric of only the trainings or only the evaluations.
 - `limit`, `offset`: how many jobs to return, and how many to skip.
 - `after`: only older jobs. Give it the `next` of the previous page.
 
-`find`, `sort` and `offset` visit every job, and give no `next` and no reasons for waiting.",
+`find`, `status`, `sort` and `offset` visit every job, and give no `next` and no reasons for waiting.",
         },
         RouteRow {
             heading: "Read a job",
@@ -122,6 +124,7 @@ The query takes these keys:
 The reply has `job`, `scores`, `curves`, `log`, `samples`, `weights`, `explanation`, `evaluates`,
 `evaluated_by` and `written_recipe_json`.
 `job` has `pipeline` and `agents`, as in the list of jobs.
+`tests` has the main score of each of its evaluations, with `job`, `data`, `name`, `value` and `mark`.
 `sweep_in_command` is the name that means its sweep in a command.
 
 In `curves`, each metric has a list of `[step, value]`.
@@ -188,6 +191,7 @@ The reply has the [`comparison`](json.md#comparisons), `differences`, and `curve
 its `jobs` and its `column`; `differences` has those of right answers.
 `columns` names the metrics in the order of the table.
 `warnings_brief` has the comparison's warnings, with one for all differences within the noise.
+`result_warnings` has [the warnings about each result](evaluation.md#the-check-of-a-result) by its job, for the first 200 jobs.
 The second route returns the table as CSV.",
         },
         RouteRow {
@@ -205,6 +209,7 @@ Times are in milliseconds, under keys that end with `_ms`, and `location` has `h
             text: "\
 The reply has the `jobs` with a stored result, newest first: yours, or all for an admin.
 Each job has a `result_kind`, and `total` counts the jobs on all pages.
+`result_warnings` is as in a comparison.
 The query takes these keys:
 
 - `shared`: with `true`, also the results that other users have shared with you.
@@ -240,8 +245,22 @@ For its owner and admins, `settings` has `priority` and `max_concurrent`.",
 The reply has one page of [`pipelines`](json.md#sweeps-and-pipelines), newest first, `total` and
 `next`.
 The query takes `limit`, and as `after` the `next` of the previous page.
-`can_read` of a stage says whether you may read its job.
+`can_read` of a stage says whether you may read its job, and `is_queued` whether it waits for a GPU.
 `can_stop` of a pipeline says whether it runs and is yours to stop.",
+        },
+        RouteRow {
+            heading: "Read a pipeline",
+            routes: &["GET /api/pipelines/{name}"],
+            rule: read("see pipelines"),
+            text: "The reply has the `pipeline`, as in the list.",
+        },
+        RouteRow {
+            heading: "Revision of the fleet",
+            routes: &["GET /api/revision"],
+            rule: read("see the fleet"),
+            text: "\
+The reply has `now_ms`, and in `revision` a text that changes with the fleet's state.
+The steps and logs of running jobs, and the telemetry of GPUs, do not change it.",
         },
         RouteRow {
             heading: "Follow the fleet",
@@ -404,12 +423,21 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
     [the `tests` of its gate](json.md#a-promotion). `evidence` has a line of text for each test.
 - `can_change`: whether the model is yours, or you are an admin.
 - `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
+- `result_warnings`: as in a comparison, for the jobs of the versions.
 - `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.
 
 A test has `job`, `data`, `rows`, `settings`, `scores`, `base_scores`, `mark` and `kept`.
 `validation` and `scores` are lists of `name` and `value`, with the main score first, and
 `base_scores` has values by name.
 The other keys mean what they do [in the output of `model show`](json.md#a-version).",
+        },
+        RouteRow {
+            heading: "Register a result",
+            routes: &["POST /api/registry/{name}/versions"],
+            rule: REGISTER,
+            text: "\
+The body has the number of a `job`, and may have a `note`.
+The reply has the number of the new `version`, and in `equal_to` that of an earlier one with the same files, or `null`.",
         },
         RouteRow {
             heading: "Move an alias",
@@ -611,6 +639,7 @@ const WEB_UI: RouteGroup = RouteGroup {
                 "GET /sweeps",
                 "GET /sweeps/{name}",
                 "GET /pipelines",
+                "GET /pipelines/{name}",
                 "GET /agents/{agent}",
                 "GET /results",
                 "GET /models",

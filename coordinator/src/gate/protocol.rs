@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::error::Error;
 use crate::hub_api::{self, HubApiError};
 use crate::serving::{self, ApiError};
-use crate::web::error_response;
+use crate::web::{error_response, not_found};
 
 /// Start of the paths of all gRPC methods.
 pub(super) const GRPC_PREFIX: &str = "/fleetune.v1.";
@@ -58,6 +58,9 @@ impl Protocol {
     pub(super) fn no_route(self, status: StatusCode, path: &str) -> Response {
         match self {
             Self::Grpc => Status::unimplemented("").into_http::<Body>(),
+            Self::Web if status == StatusCode::NOT_FOUND && !path.starts_with("/api/") => {
+                not_found()
+            }
             Self::Web => status.into_response(),
             Self::OpenAi if status == StatusCode::METHOD_NOT_ALLOWED => {
                 let why = "the route takes another method: POST if it has a body, else GET";

@@ -73,6 +73,9 @@ macro_rules! complete_job {
     };
 }
 
+/// Most jobs of a list whose results are checked, which reads all their steps.
+const CHECKED_JOBS_MAX: usize = 200;
+
 /// The fleet at one moment, as a caller may see it.
 pub(crate) struct Views<'a> {
     pub(crate) coordinator: &'a Coordinator,
@@ -197,6 +200,17 @@ impl<'a> Views<'a> {
         self.coordinator.checks.of(job, &self.coordinator.blobs, &self.coordinator.journal)
     }
 
+    /// Returns the warnings about the results of the first jobs, of those that the caller may read.
+    pub(crate) fn result_warnings(
+        &self,
+        ids: impl IntoIterator<Item = JobId>,
+    ) -> BTreeMap<JobId, Vec<String>> {
+        let jobs = ids.into_iter().take(CHECKED_JOBS_MAX).filter_map(|id| self.state.job(id));
+        let readable = jobs.filter(|job| self.caller.can_read(job));
+        let all = readable.filter_map(|job| Some((job.id, self.check_of(job)?.warnings)));
+        all.filter(|(_, warnings)| !warnings.is_empty()).collect()
+    }
+
     /// Completes a job's view, but for the check of its result, which reads all its steps.
     fn unchecked_view(&self, job: &Job, mut view: JobView) -> JobView {
         if self.hides_secrets_of(&job.spec.user) {
@@ -224,7 +238,7 @@ impl<'a> Views<'a> {
     }
 
     /// Does the same as [`Self::job`], without the check of the job's result.
-    pub(super) fn unchecked_job(&self, id: JobId) -> Option<JobView> {
+    pub(crate) fn unchecked_job(&self, id: JobId) -> Option<JobView> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view =
             view::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);

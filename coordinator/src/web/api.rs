@@ -18,6 +18,7 @@ use fleetune_shared::ending::Status;
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::job::name_of_work;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::sweep_control::SweepAdjustment;
@@ -25,7 +26,8 @@ use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
-    PipelineView, Role, StepMetrics, Submission, SweepChange, SweepView, Weights,
+    PipelineView, Role, StagePhase, StageView, StepMetrics, Submission, SweepChange, SweepView,
+    Weights,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -95,6 +97,13 @@ pub(super) fn overview(views: &Views<'_>) -> Result<Value, Error> {
         "pipelines_total": pipelines.total,
         "coordinators": cluster::health(views.coordinator),
     }))
+}
+
+/// Returns what an open page asks for each second, to learn whether its view is outdated.
+pub(super) async fn revision(visit: Visit) -> JsonReply {
+    let revision = visit.read(|views| views.revision()).await?.to_string();
+    let (visitor, now_ms) = (visitor(&visit.caller), visit.coordinator.clock.now_ms());
+    Ok(Json(json!({"revision": revision, "visitor": visitor, "now_ms": now_ms})))
 }
 
 pub(super) async fn fleet(visit: Visit) -> JsonReply {
@@ -177,6 +186,20 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     })
 }
 
+/// Returns the scores of the evaluations of a job that the visitor may read.
+fn test_scores(views: &Views<'_>, id: JobId) -> Vec<Value> {
+    let evaluations = views.unchecked_job(id).into_iter().flat_map(|job| job.evaluations);
+    let jobs = views.summaries(&evaluations.filter(|id| views.can_read(*id)).collect());
+    let test = |job: &JobSummary| {
+        let data = Evaluated::of(&views.job_spec(job.id).ok()?)?.data;
+        let (name, value) = *MainScore::sorted(job.main_score.as_ref(), &job.results).first()?;
+        Some(
+            json!({"job": job.id, "data": data, "name": name, "value": value, "mark": job.score_mark}),
+        )
+    };
+    jobs.iter().filter_map(test).collect()
+}
+
 pub(super) async fn job(
     visit: Visit,
     Path(id): Path<String>,
@@ -191,6 +214,7 @@ pub(super) async fn job(
         let steps = coordinator.journal.steps(id);
         let mut found = progress(views, id);
         found["explanation"] = json!(why);
+        found["tests"] = test_scores(views, id).into();
         let spec = views.job_spec(id).ok();
         if let Some(evaluated) = spec.as_ref().and_then(Evaluated::of) {
             found["evaluates"] = json!(evaluated);
@@ -398,8 +422,34 @@ fn with_access(views: &Views<'_>, pipeline: &PipelineView) -> Value {
     value["can_stop"] = (is_running && views.caller.owns(&pipeline.user)).into();
     for (index, stage) in pipeline.stages.iter().enumerate() {
         value["stages"][index]["can_read"] = stage.job.is_some_and(|id| views.can_read(id)).into();
+        value["stages"][index]["is_queued"] = is_queued(views, stage).into();
     }
     value
+}
+
+/// Returns whether a stage has begun, and none of its jobs has a GPU yet.
+fn is_queued(views: &Views<'_>, stage: &StageView) -> bool {
+    if stage.phase != StagePhase::Running {
+        return false;
+    }
+    let has_trial = |phases: &[JobPhase]| {
+        let (sweep, phases) = (stage.sweep.clone(), phases.to_vec());
+        views.page(&JobFilter { sweep, phases, limit: Some(0), ..JobFilter::default() }).total > 0
+    };
+    match (&stage.sweep, stage.job) {
+        (Some(_), _) => {
+            !has_trial(&[JobPhase::Assigned, JobPhase::Running]) && has_trial(&[JobPhase::Queued])
+        }
+        (None, job) => {
+            let jobs = views.summaries(&job.into_iter().collect());
+            jobs.iter().any(|job| job.phase == JobPhase::Queued)
+        }
+    }
+}
+
+pub(super) async fn pipeline(visit: Visit, Path(name): Path<String>) -> JsonReply {
+    let read = move |views: &Views<'_>| views.pipeline(&name).map(|it| with_access(views, &it));
+    Ok(Json(json!({"pipeline": visit.read(read).await??})))
 }
 
 /// Returns a page of pipelines.

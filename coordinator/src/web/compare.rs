@@ -78,11 +78,12 @@ pub(super) async fn json(
             verdict_contest(&runs, &comparison),
             metric_columns(&runs, &comparison),
             baselines(views, &comparison, &runs),
+            views.result_warnings(comparison.jobs.iter().filter_map(Row::job)),
             comparison,
             curves,
         ))
     };
-    let (by_score, by_verdicts, columns, files, mut comparison, curves) =
+    let (by_score, by_verdicts, columns, files, result_warnings, mut comparison, curves) =
         visit.read(read).await??;
     let test_sets = test_sets(&visit.coordinator, files, &mut comparison.warnings).await;
     let study = Study::of(&comparison, &columns, &test_sets);
@@ -99,6 +100,7 @@ pub(super) async fn json(
         "comparison": comparison, "curves": curves, "differences": differences,
         "contrasts": tested.contrasts, "columns": columns, "study": study,
         "warnings_brief": tested.warnings_brief, "visitor": visitor(&visit.caller),
+        "result_warnings": result_warnings,
     })))
 }
 

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::new_job::submit_all;
-use super::{JsonReply, Visit};
+use super::{JsonReply, Visit, from_body};
 use crate::error::Error;
 use crate::requests::submission::request_id_of;
 use crate::requests::{control, group_stops};
@@ -33,7 +33,7 @@ fn options<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Error> {
     if body.is_empty() {
         return Ok(T::default());
     }
-    serde_json::from_slice(body).map_err(|error| Error::Invalid(format!("the body: {error}")))
+    from_body(body)
 }
 
 pub(super) async fn stop(visit: Visit, Path(id): Path<u64>, body: Bytes) -> JsonReply {

@@ -27,6 +27,10 @@ pub(super) struct JobsQuery {
     /// Jobs older than this one.
     after: Option<u64>,
     phase: Option<JobPhase>,
+    /// Word of a job in tables, such as `stopped`.
+    status: Option<String>,
+    /// Jobs whose metric counts for `sort`; without it, all.
+    scores: Option<Scores>,
     limit: Option<u32>,
     /// Tags, separated by commas.
     #[serde(default)]
@@ -39,6 +43,19 @@ pub(super) struct JobsQuery {
     sort: String,
     #[serde(default)]
     offset: usize,
+}
+
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[serde(rename_all = "snake_case")]
+enum Scores {
+    Validation,
+    Test,
+}
+
+impl Scores {
+    fn of(job: &JobSummary) -> Self {
+        if job.job_kind.makes_scores() { Self::Test } else { Self::Validation }
+    }
 }
 
 /// Value by which a job is sorted. Numbers are finite.
@@ -65,11 +82,12 @@ struct Order<'a> {
     name: &'a str,
     /// `None` for a metric.
     field: Option<Field>,
+    scores: Option<Scores>,
     is_descending: bool,
 }
 
 impl<'a> Order<'a> {
-    fn parse(text: &'a str) -> Result<Self, Error> {
+    fn parse(text: &'a str, scores: Option<Scores>) -> Result<Self, Error> {
         let text = if text.is_empty() { "-id" } else { text };
         let name = text.strip_prefix('-').unwrap_or(text);
         let field = FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field);
@@ -79,12 +97,13 @@ impl<'a> Order<'a> {
                 "`sort` is `{text}`, expected {fields} or a metric such as eval_loss"
             )));
         }
-        Ok(Self { name, field, is_descending: name != text })
+        Ok(Self { name, field, scores, is_descending: name != text })
     }
 
     fn key(&self, views: &Views<'_>, job: &JobSummary) -> Option<Key> {
         match self.field {
             Some(field) => field(job),
+            None if self.scores.is_some_and(|it| it != Scores::of(job)) => None,
             None => views.held_out(job).remove(self.name).map(Key::Number),
         }
     }
@@ -100,12 +119,22 @@ impl<'a> Order<'a> {
 fn has_words(views: &Views<'_>, job: &JobSummary, words: &str) -> bool {
     let mut texts = vec![job.id.to_string(), job.name.clone(), job.user.clone()];
     texts.extend(job.agent.iter().map(ToString::to_string));
+    let agent = job.agent.as_ref().and_then(|name| views.state().agent(name));
+    texts.extend(agent.map(|agent| agent.offer.gpu.name.clone()));
     texts.extend(pipeline_of(views.state(), job.id).map(String::from));
     let own = job.annotation.tags.iter().chain([&job.annotation.note]);
     texts.extend(own.chain(&job.sweep).cloned());
     texts.extend(job.sweep_keys.iter().map(|(key, value)| format!("{key}={value}")));
     let text = texts.join(" ").to_lowercase();
-    words.split_whitespace().all(|word| text.contains(word))
+    let is_value = |word: &str| job.sweep_keys.iter().any(|pair| names_number(word, pair));
+    words.split_whitespace().all(|word| text.contains(word) || is_value(word))
+}
+
+/// Returns whether a word such as `1e-4` or `learning_rate=1e-4` has the number of a key in another notation.
+fn names_number(word: &str, (key, value): (&String, &String)) -> bool {
+    let number = word.strip_prefix(key.as_str()).and_then(|it| it.strip_prefix('='));
+    let [wanted, own] = [number.unwrap_or(word), value].map(|text| text.parse::<f64>().ok());
+    wanted.is_some() && wanted == own
 }
 
 fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
@@ -115,13 +144,16 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
         tags: query.tag.split(',').filter(|tag| !tag.is_empty()).map(Into::into).collect(),
         ..JobFilter::default()
     };
-    if query.sort.is_empty() && query.find.is_empty() && query.offset == 0 {
+    if query.sort.is_empty() && query.find.is_empty() && query.status.is_none() && query.offset == 0
+    {
         return views.page(&JobFilter { limit: query.limit, ..filter });
     }
     let (words, mut found) = (query.find.to_lowercase(), Vec::new());
     loop {
         let JobPage { jobs, next, .. } = views.page(&filter);
         let matching = jobs.iter().filter(|job| words.is_empty() || has_words(views, job, &words));
+        let matching =
+            matching.filter(|job| query.status.as_ref().is_none_or(|it| *it == job.status.word));
         found.extend(matching.map(|job| (order.key(views, job), job.id)));
         let Some(last) = next else { break };
         filter.after = Some(last);
@@ -138,7 +170,7 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
 
 pub(super) async fn jobs(visit: Visit, Query(query): Query<JobsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
-        let order = Order::parse(&query.sort)?;
+        let order = Order::parse(&query.sort, query.scores)?;
         let JobPage { jobs, total, next } = page(views, &query, &order);
         let with_goal = |name: &str| (name.to_owned(), usual_goal(name));
         let mut goals = BTreeMap::from_iter(order.field.is_none().then(|| with_goal(order.name)));

@@ -3,7 +3,7 @@
 //! ```text
 //!   browser ── page, assets ──▶ pages
 //!           ── /api/… (JSON) ──▶ api ──▶ state, journal, log
-//!           ◀─ /events/… ─────── events (server-sent events)
+//!   script  ◀─ /events/… ─────── events (server-sent events)
 //!   Prometheus ── /metrics ────▶ metrics
 //! ```
 //!
@@ -38,9 +38,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use fleetune_shared::JobId;
+use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
+pub(crate) use self::pages::not_found;
 use self::thumbnails::Thumbnails;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -127,12 +129,15 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/demand", get(demand::demand))
         .route("/api/pipelines", get(api::pipelines))
         .route("/api/pipelines/{name}/stop", post(control::stop_pipeline))
+        .route("/api/pipelines/{name}", get(api::pipeline))
         .route("/api/plan", post(new_job::plan))
         .route("/api/registry", get(models::list))
         .route("/api/registry/{name}", get(models::model))
         .route("/api/registry/{name}/aliases", post(models::set_alias))
         .route("/api/registry/{name}/evaluations", post(models::evaluate))
         .route("/api/registry/{name}/promotions", post(models::promote))
+        .route("/api/registry/{name}/versions", post(models::register))
+        .route("/api/revision", get(api::revision))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))
         .route("/api/sweeps/{name}/stop", post(control::stop_sweep))
@@ -156,6 +161,13 @@ pub(crate) async fn add_security_headers(request: Request, next: Next) -> Respon
         headers.insert(name, HeaderValue::from_static(value));
     }
     response
+}
+
+/// Reads the JSON of a request. A wrong value is named without its position, which no user of a form knows.
+fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+    let value = serde_json::from_slice(body)
+        .map_err(|why| Error::Invalid(format!("the body is not valid JSON: {why}")))?;
+    serde_json::from_value(value).map_err(|why| Error::Invalid(why.to_string()))
 }
 
 /// Error of a request.

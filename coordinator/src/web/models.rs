@@ -17,7 +17,8 @@ use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::registry::{
     Alias, AliasMove, AliasRequest, GateJobs, ModelLine, ModelName, ModelRef, ModelView,
-    PromoteRequest, TestScores, VersionChoice, VersionId, VersionLine,
+    PromoteRequest, RegisterRequest, TestScores, VersionChoice, VersionId, VersionLine,
+    VersionSource,
 };
 use fleetune_shared::{FileName, JobId, JobSpec, Submission};
 use serde::Deserialize;
@@ -26,7 +27,7 @@ use serde_json::{Value, json};
 use super::api::{data_input, visitor};
 use super::job_list::FOUND_MAX;
 use super::new_job::submit_all;
-use super::{JsonReply, Visit};
+use super::{JsonReply, Visit, from_body};
 use crate::error::Error;
 use crate::registry;
 
@@ -46,6 +47,14 @@ struct AliasChange {
     version: Option<u64>,
     #[serde(default)]
     remove: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewVersion {
+    job: JobId,
+    #[serde(default)]
+    note: String,
 }
 
 #[derive(Deserialize)]
@@ -126,21 +135,40 @@ pub(super) async fn list(visit: Visit, Query(query): Query<ListQuery>) -> JsonRe
 
 pub(super) async fn model(visit: Visit, Path(name): Path<String>) -> JsonReply {
     let view = registry::model(&visit.coordinator, &visit.caller, model_name(&name)?).await?;
-    Ok(Json(model_json(&visit, &view)))
+    let jobs = Vec::from_iter(view.versions.iter().filter_map(|it| it.origin.job));
+    let mut model = model_json(&visit, &view);
+    model["result_warnings"] = json!(visit.read(|views| views.result_warnings(jobs)).await?);
+    Ok(Json(model))
 }
 
 pub(super) async fn set_alias(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {
-    let invalid = |why: &dyn std::fmt::Display| Error::Invalid(format!("the body: {why}"));
-    let AliasChange { alias, version, remove } =
-        serde_json::from_slice(&body).map_err(|why| invalid(&why))?;
+    let AliasChange { alias, version, remove } = from_body(&body)?;
     // A forgotten `version` must neither remove the alias nor move it to the newest version.
     if version.is_some() == remove {
-        return Err(invalid(&"expected either `version` or `remove: true`").into());
+        return Err(
+            Error::Invalid("the body: expected either `version` or `remove: true`".into()).into()
+        );
     }
     let version = ModelRef { name: model_name(&name)?, choice: version.map(VersionChoice::Number) };
     let request = AliasRequest { version, alias, remove, user: String::new() };
     let view = registry::set_alias(&visit.coordinator, &visit.caller, request).await?;
     Ok(Json(model_json(&visit, &view)))
+}
+
+/// Makes the result of a job the next version.
+pub(super) async fn register(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {
+    let NewVersion { job, note } = from_body(&body)?;
+    let request = RegisterRequest {
+        name: model_name(&name)?,
+        source: VersionSource::Stored(format!("job:{job}")),
+        aliases: Vec::new(),
+        note,
+        disclose_tools: false,
+        user: String::new(),
+        dry_run: false,
+    };
+    let reply = Box::pin(registry::register(&visit.coordinator, &visit.caller, request)).await?;
+    Ok(Json(json!({"version": reply.version.number, "equal_to": reply.equal_to})))
 }
 
 /// Submits an evaluation of each version, all with the same rows and settings.
@@ -176,8 +204,7 @@ pub(super) async fn evaluate(
 }
 
 pub(super) async fn promote(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {
-    let GatedChange { alias, version, from, tests } =
-        serde_json::from_slice(&body).map_err(|why| Error::Invalid(format!("the body: {why}")))?;
+    let GatedChange { alias, version, from, tests } = from_body(&body)?;
     let version = VersionId { name: model_name(&name)?, number: version };
     let request = PromoteRequest { version, alias, from, tests, user: String::new() };
     let promotion = Box::pin(registry::promote(&visit.coordinator, &visit.caller, request)).await?;

@@ -11,7 +11,7 @@ use axum::routing::get;
 use super::Web;
 
 /// Paths of the pages, with their titles and scripts.
-const PAGES: [(&str, &str, &str); 13] = [
+const PAGES: [(&str, &str, &str); 14] = [
     ("/", "Fleet", "fleet.js"),
     ("/agents/{agent}", "Machine", "machine.js"),
     ("/jobs", "Jobs", "jobs.js"),
@@ -19,6 +19,7 @@ const PAGES: [(&str, &str, &str); 13] = [
     ("/sweeps", "Sweeps", "sweeps.js"),
     ("/sweeps/{name}", "Sweep", "sweep.js"),
     ("/pipelines", "Pipelines", "pipelines.js"),
+    ("/pipelines/{name}", "Pipeline", "pipeline.js"),
     ("/compare", "Compare", "compare.js"),
     ("/results", "Adapters", "results.js"),
     ("/models", "Models", "models.js"),
@@ -27,60 +28,75 @@ const PAGES: [(&str, &str, &str); 13] = [
     ("/sign-in", "Sign in", "sign-in.js"),
 ];
 
-/// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
-const MODULES: [&str; 10] = [
-    "compare.js",
-    "fleet.js",
-    "jobs.js",
-    "machine.js",
-    "sweeps.js",
-    "sweep.js",
-    "pipelines.js",
-    "results.js",
-    "models.js",
-    "model.js",
-];
-
 macro_rules! assets {
     ($($name:literal),+) => {
         [$(($name, include_str!(concat!("assets/", $name)))),+]
     };
 }
 
-const ASSETS: [(&str, &str); 33] = assets![
+const ASSETS: &[(&str, &str)] = &assets![
     "style.css",
     "icon.svg",
-    "common.js",
-    "scales.js",
+    "actions.js",
+    "address.js",
+    "agents.js",
     "analysis.js",
     "annotation.js",
-    "generated.js",
-    "charts.js",
+    "answer-table.js",
     "answers.js",
-    "times.js",
-    "tables.js",
-    "trials.js",
-    "study.js",
-    "fleet.js",
-    "fleet-parts.js",
-    "machine.js",
-    "jobs.js",
-    "job-groups.js",
-    "job.js",
-    "sweeps.js",
-    "sweep.js",
-    "sweep-controls.js",
-    "sweep-progress.js",
-    "pipelines.js",
-    "pipeline-table.js",
+    "chart-view.js",
+    "charts.js",
     "choice.js",
     "compare.js",
-    "results.js",
-    "models.js",
-    "model.js",
+    "controls.js",
+    "differences.js",
+    "fleet-coordinators.js",
+    "fleet-gpus.js",
+    "fleet-queue.js",
+    "fleet.js",
+    "format.js",
+    "generated.js",
+    "group-list.js",
+    "htm.min.js",
+    "job-actions.js",
+    "job-figures.js",
+    "job-files.js",
+    "job-groups.js",
+    "job-names.js",
+    "job.js",
+    "jobs.js",
+    "labels.js",
+    "line-chart.js",
+    "live.js",
+    "machine.js",
+    "memory.js",
     "model-aliases.js",
+    "model.js",
+    "models.js",
     "new.js",
-    "sign-in.js"
+    "parallel.js",
+    "pipeline-table.js",
+    "pipeline.js",
+    "pipelines.js",
+    "preact-hooks.min.js",
+    "preact.min.js",
+    "render.js",
+    "requests.js",
+    "results.js",
+    "scales.js",
+    "scores.js",
+    "shell.js",
+    "sign-in.js",
+    "study.js",
+    "sweep-controls.js",
+    "sweep-progress.js",
+    "sweep.js",
+    "sweeps.js",
+    "tables.js",
+    "text.js",
+    "theme.js",
+    "times.js",
+    "trials.js"
 ];
 
 /// Hash of all assets.
@@ -93,16 +109,31 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 pub(super) fn router() -> Router<Web> {
     let router = Router::new().route("/assets/{version}/{name}", get(asset));
     PAGES.into_iter().fold(router, |router, (path, title, script)| {
-        router.route(path, get(move || async move { Html(page(title, script)) }))
+        router.route(path, get(move || async move { view(title, script) }))
     })
 }
 
-/// Returns the HTML of a page. Its script fills it. The version in the paths lets browsers keep the
-/// assets until an upgrade.
-fn page(title: &str, script: &str) -> String {
+/// Returns a page that its script fills.
+fn view(title: &str, script: &str) -> Html<String> {
+    let content = format!(
+        r#"<p class="muted">Loading…</p>
+<noscript><p>This page needs JavaScript. `fleetune job list` shows the same in a terminal.</p></noscript>
+<script src="/assets/{}/{script}" type="module"></script>"#,
+        *VERSION
+    );
+    page(title, &content)
+}
+
+/// Returns the page for an address that no route has.
+pub(crate) fn not_found() -> Response {
+    let content = r#"<h1>This address has no page</h1><p><a href="/">Go to the fleet</a></p>"#;
+    (StatusCode::NOT_FOUND, page("No such page", content)).into_response()
+}
+
+/// The version in the paths lets browsers keep the assets until an upgrade.
+fn page(title: &str, content: &str) -> Html<String> {
     let assets = format!("/assets/{}", *VERSION);
-    let loading = if MODULES.contains(&script) { r#"type="module""# } else { "defer" };
-    format!(
+    Html(format!(
         r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -110,20 +141,12 @@ fn page(title: &str, script: &str) -> String {
 <title>{title} · Fleetune</title>
 <link rel="icon" href="{assets}/icon.svg">
 <link rel="stylesheet" href="{assets}/style.css">
-<script src="{assets}/common.js"></script>
-<script src="{assets}/scales.js" defer></script>
-<script src="{assets}/analysis.js" defer></script>
-<script src="{assets}/annotation.js" defer></script>
-<script src="{assets}/generated.js" defer></script>
-<script src="{assets}/charts.js" defer></script>
-<script src="{assets}/choice.js" defer></script>
-<script src="{assets}/answers.js" defer></script>
-<script src="{assets}/{script}" {loading}></script>
+<script src="{assets}/theme.js"></script>
 <body>
-<main id="main"><p class="muted">Loading…</p><noscript><p>This page needs JavaScript. `fleetune job list` shows the same in a terminal.</p></noscript></main>
+<main id="main">{content}</main>
 </html>
 "#
-    )
+    ))
 }
 
 async fn asset(Path((_, name)): Path<(String, String)>) -> Response {
@@ -153,7 +176,7 @@ mod tests {
     #[test]
     fn page_is_small_and_has_no_external_requests() {
         let bytes: usize = ASSETS.iter().map(|(_, text)| text.len()).sum();
-        assert!(bytes < 300_000, "{bytes} bytes");
+        assert!(bytes < 400_000, "{bytes} bytes");
         for (name, text) in ASSETS {
             let foreign =
                 ["//cdn", "https://", "@import"].iter().find(|part| text.contains(**part));
@@ -177,14 +200,12 @@ mod tests {
     fn imported_files_are_assets() {
         let mut imports = 0;
         for (name, text) in ASSETS {
-            let is_page = PAGES.iter().any(|(_, _, script)| *script == name);
-            for rest in text.split("} from \"./").skip(1) {
+            for rest in text.split(" from \"./").skip(1) {
                 let (file, _) = rest.split_once('"').unwrap();
                 assert!(ASSETS.iter().any(|(known, _)| *known == file), "{name}: {file}");
-                assert!(!is_page || MODULES.contains(&name), "{name} is no module");
                 imports += 1;
             }
         }
-        assert!(imports >= MODULES.len());
+        assert!(imports >= PAGES.len());
     }
 }

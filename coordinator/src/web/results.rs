@@ -91,6 +91,7 @@ pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> 
         Ok(json!({
             "jobs": Vec::from_iter(jobs.iter().map(line)), "total": total, "names": names,
             "readable_parents": readable, "tags": views.tags(),
+            "result_warnings": views.result_warnings(jobs.iter().map(|job| job.id)),
             "visitor": visitor(views.caller), "now_ms": now_ms,
         }))
     };

@@ -78,6 +78,7 @@ pub const ANNOTATE: Rule = change(Submitter, "annotate", "change tags and notes"
 pub const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
 pub const STOP_SWEEP: Rule = change(Submitter, "stop sweep", "stop sweeps");
 pub const STOP_PIPELINE: Rule = change(Submitter, "stop pipeline", "stop pipelines");
+pub const REGISTER: Rule = change(Submitter, "register model", "register models");
 pub const SET_ALIAS: Rule = change(Submitter, "set alias", "move aliases");
 pub const READ_MODELS: Rule = read("see models");
 pub const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };

@@ -177,8 +177,7 @@ routes! {
     END_BOOKING = "Bookings/End": BookingId => BookingView,
         change(Submitter, "end booking", "end bookings");
 
-    REGISTER_MODEL = "Registry/Register": RegisterRequest => RegisterReply,
-        change(Submitter, "register model", "register models");
+    REGISTER_MODEL = "Registry/Register": RegisterRequest => RegisterReply, rule::REGISTER;
     LIST_MODELS = "Registry/List": () => Vec<ModelLine>, rule::READ_MODELS;
     GET_MODEL = "Registry/Get": ModelName => ModelView, rule::READ_MODELS;
     GET_VERSION = "Registry/GetVersion": VersionQuery => Option<VersionDetails>, rule::READ_MODELS;

@@ -1,23 +1,37 @@
 // Tags and note of a job, and the dialog that changes them.
-"use strict";
-const annotation = ({ tags, note }, canEdit) => html`<p>${tagLinks(tags)}${canEdit && html`<button class="link small" id="annotate">${tags.length || note ? "Edit tags and note" : "Add tags or a note"}</button>`}</p>${note && said(note)}`;
+import { ask } from "./actions.js";
+import { parameters } from "./address.js";
+import { html } from "./render.js";
+import { said } from "./text.js";
 
-// Sends only what the visitor has changed, so that a change by somebody else stays. `saved` gets the new tags and note.
-function editAnnotation({ id, tags, note }, saved) {
-  const dialog = document.body.appendChild(fill(document.createElement("dialog"), html`<form class="annotate"><h2 id="annotate-title">Tags and note of job ${id}</h2>
-    <label>Tags <span class="muted small">separated by spaces</span><input id="new-tags" value="${tags.join(" ")}" autocomplete="off" autocapitalize="none"></label>
-    <label>Note<textarea id="new-note" rows="4"></textarea></label><div id="unsaved"></div><div class="actions"><button class="primary">Save</button><button type="button">Cancel</button></div></form>`));
-  dialog.setAttribute("aria-labelledby", "annotate-title");
-  $("#new-note").value = note;
-  dialog.onclose = () => { dialog.remove(); $("#annotate").focus(); };
-  $("[type=button]", dialog).onclick = () => dialog.close();
-  dialog.onsubmit = async (e) => {
-    e.preventDefault();
-    const wanted = $("#new-tags").value.split(/[\s,]+/).filter(Boolean), text = $("#new-note").value;
-    try {
-      saved(await api(`/api/jobs/${id}/annotation`, { add: wanted.filter((tag) => !tags.includes(tag)), remove: tags.filter((tag) => !wanted.includes(tag)), note: text === note ? undefined : text }));
-      dialog.close();
-    } catch (error) { fill($("#unsaved", dialog), problem(error)); }
-  };
-  dialog.showModal();
+/**
+ * Sends only what the visitor has changed, so that a change by somebody else stays.
+ * @param {JobFacts} job
+ */
+const edit = ({ id, tags, note }) =>
+  ask({
+    title: `Tags and note of job ${id}`,
+    body: html`<label>Tags <span class="muted small">separated by spaces</span><input id="new-tags" name="tags" defaultValue=${tags.join(" ")} autocomplete="off" autocapitalize="none" /></label>
+      <label>Note<textarea id="new-note" name="note" rows="4" defaultValue=${note}></textarea></label>`,
+    submit: "Save",
+    work: async (send, fields) => {
+      const wanted = fields.tags.value.split(/[\s,]+/).filter(Boolean);
+      await send(`/api/jobs/${id}/annotation`, {
+        add: wanted.filter((tag) => !tags.includes(tag)),
+        remove: tags.filter((tag) => !wanted.includes(tag)),
+        note: fields.note.value === note ? undefined : fields.note.value,
+      });
+      return { text: "The tags and the note are saved." };
+    },
+  });
+
+/**
+ * @param {JobFacts} job
+ * @param {boolean} canEdit
+ */
+export function annotation(job, canEdit) {
+  const { tags, note } = job;
+  const links = tags.map((tag) => html`<a key=${tag} class="tag" href="/jobs?${parameters({ tag })}">${tag}</a>`);
+  const button = html`<button class="link small" id="annotate" onClick=${() => edit(job)}>${tags.length || note ? "Edit tags and note" : "Add tags or a note"}</button>`;
+  return html`<div id="annotation"><p class="actions">${links}${canEdit && button}</p>${note && said(note)}</div>`;
 }

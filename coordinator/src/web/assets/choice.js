@@ -1,16 +1,25 @@
 // Choice of jobs for a comparison: a checkbox for each training job that the visitor may read, and a link.
-"use strict";
-const chosen = new Set();
-const choiceBox = (job) => kindOf(job).trains && !job.private
-  && html`<input type="checkbox" class="choose" value="${job.id}" aria-label="Compare job ${job.id}" ${chosen.has(job.id) && html`checked`}>`;
+import { toggled } from "./address.js";
+import { many } from "./format.js";
+import { kindOf } from "./job-names.js";
+import { html, Store } from "./render.js";
 
-// Fills `#choice` with the link, or with `otherwise` while no job is chosen.
-function drawChoice(otherwise) {
-  const draw = () => fill("#choice", chosen.size ? html`<a class="button primary" id="compare" href="/compare?jobs=${[...chosen].sort((a, b) => a - b).join(",")}">Compare ${many(chosen.size, "job")}</a>` : otherwise);
-  $("#main").onchange = ({ target }) => {
-    if (!target.matches(".choose")) return;
-    chosen[target.checked ? "add" : "delete"](Number(target.value));
-    draw();
-  };
-  draw();
+const chosen = new Store(/** @type {number[]} */ ([]));
+
+/** @param {JobFacts | undefined} job */
+export const choiceBox = (job) =>
+  job &&
+  kindOf(job).trains &&
+  !job.private &&
+  html`<input type="checkbox" class="choose" value=${job.id} aria-label="Compare job ${job.id}" checked=${chosen.value.includes(job.id)}
+    onChange=${() => chosen.set(toggled(chosen.value, job.id))} />`;
+
+/**
+ * Returns the link, or `otherwise` while no job is chosen.
+ * @param {Shown} otherwise
+ */
+export function useChoice(otherwise) {
+  const ids = chosen.use().toSorted((a, b) => a - b);
+  const link = html`<a class="button primary" id="compare" href="/compare?jobs=${ids.join(",")}">Compare ${many(ids.length, "job")}</a>`;
+  return html`<span id="choice">${ids.length ? link : otherwise}</span>`;
 }

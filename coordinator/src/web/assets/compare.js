@@ -1,115 +1,254 @@
 // Chosen jobs: their curves in one chart, above the tables of `fleetune compare`. The address holds the choice.
-import { jobNumbers, SPREAD_NOTE, scoreParts, seedTests, spread, testScores } from "./study.js";
+import { parameters, query, refilter, remembered } from "./address.js";
+import { zoomedSteps } from "./chart-view.js";
+import { BAND_NOTE, COLOURS, chartsOf, markOnHover } from "./charts.js";
+import { select } from "./controls.js";
+import { differenceSection } from "./differences.js";
+import { capital, loss, many, metricTitle, number, withoutEval } from "./format.js";
+import { isOnGpu, resultWarnings, statusWord } from "./job-names.js";
+import { useLive } from "./live.js";
+import { html, useRef, useState } from "./render.js";
+import { meanCurve } from "./scales.js";
+import { mount, page, remark, section, useTitle } from "./shell.js";
+import { jobNumbers, metricsNamed, SPREAD_NOTE, scoreParts, seedTests, spread, testScores } from "./study.js";
 import { partedTable } from "./tables.js";
+import { warningLines } from "./text.js";
 import { trialName, variedPart } from "./trials.js";
-const ROWS = 200, FINAL = ["succeeded", "failed", "cancelled", "pruned"];
-const STATUS_COLOURS = { failed: "bad", running: "good", stopped: "warn", cancelled: "muted", pruned: "muted" };
-let comparison, columnNames, lines, charts, shownDifferences, rows = ROWS;
 
-const jobOf = (id) => comparison.jobs.find((job) => job.id === id);
-const nameOf = (id) => trialName(jobOf(id).values, [id], jobOf(id).name);
-// Returns a line for each configuration, with its `jobs` and their `curves`. A job that is in no mean has its own.
-function toLines(curves) {
-  const byJob = new Map(curves.sort((a, b) => a.id - b.id).map(({ id, points }) => [id, points]));
-  const groupOf = (id) => comparison.groups.find((group) => group.jobs.includes(id));
-  return [...Map.groupBy(byJob.keys(), (id) => groupOf(id) ?? id)].map(([group, jobs]) =>
-    ({ id: jobs.join(" "), jobs, name: jobs.length > 1 ? trialName(group.values, jobs) : nameOf(jobs[0]), curves: jobs.map((id) => byJob.get(id)) }));
-}
+const PAGE_ROWS = 200;
 
-// A job keeps its colour while the ranking changes. Seeds have that of their first job.
-let colours = new Map();
-function assignColours() {
-  const kept = lines.map(({ jobs }) => colours.get(jobs[0])).map((colour, i, all) => all.indexOf(colour) === i ? colour : undefined);
-  const free = COLOURS.filter((colour) => !kept.includes(colour));
-  lines.forEach((line, i) => { line.colour = kept[i] ?? free.shift(); });
-  colours = new Map(lines.flatMap(({ jobs, colour }) => jobs.map((id) => [id, colour])));
-}
-
-// Returns the chart of a metric, with the training and the held-out values of each line.
-function overlay(metric, isLarge) {
-  const series = lines.flatMap(({ id, name, colour, curves }) => {
-    const [training, heldOut] = [metric, `eval_${metric}`].map((key) => meanCurve(curves.map((points) => points[key])));
-    return [{ id, name: `${name}, training`, kind: `${colour} training`, quiet: Boolean(heldOut), points: training }, { id, name, kind: `${colour} held`, points: heldOut, isHeldOut: true }];
-  });
-  return { name: metric, title: metricTitle(metric), isLarge, series };
-}
-function drawCurves() {
-  const names = [...new Set(lines.flatMap((line) => line.curves).flatMap((points) => Object.keys(points).map((name) => name.replace(/^eval_/, ""))))];
-  const leading = [...new Set([comparison.metric.replace(/^eval_/, ""), names.includes("reward") ? "reward" : "loss"])], others = names.filter((name) => !leading.includes(name));
-  charts.show($("#leading"), leading.map((name) => overlay(name, true)));
-  charts.show($("#minor"), others.map((name) => overlay(name, false)));
-}
-
-const metricColumns = () => columnNames.map((name) => comparison.metrics.find((it) => it.name === name));
-const isEarlier = (job, metric) => metric.source === "held_out" && job.metrics[metric.name]?.step < job.result_step;
-
-const swatchOf = (id) => html`<i class="swatch ${colours.get(id) ?? "none"}"></i>`;
-function jobTable() {
-  const { keys, jobs } = comparison;
-  const best = (found) => html`${loss(found?.best)}${found && html` <span class="muted">at ${number(found.best_step)}</span>`}`;
-  const score = (metric, title) => [{ title, classes: "n", cell: (job) => html`${isEarlier(job, metric) && "*"}${loss(job.metrics[metric.name]?.value)}` },
-    metric.name === comparison.metric && metric.source === "held_out" && { title: "Best, at step", classes: "n", cell: (job) => best(job.metrics[metric.name]) }];
-  const steps = (job) => job.steps === null ? "–" : `${number(job.steps)}${job.steps_total > job.steps ? ` of ${number(job.steps_total)}` : ""}`;
-  const hours = (job) => html`${number(job.gpu_hours, job.gpu_hours < .1 ? 4 : 2)}${job.device === "cpu" && html` <span class="muted">on CPU</span>`}`;
-  // The name of a trial is only another number.
-  const name = !query.has("sweep") && { title: "Name", classes: "nowrap", cell: (job) => html`<a class="job" href="/jobs/${job.id}"><b>${job.name}</b></a>` };
-  return partedTable("Table of jobs", [
-    { columns: [{ title: "Job", classes: "nowrap", cell: (job) => html`${swatchOf(job.id)}${jobNumbers([job.id])}` }] },
-    variedPart(keys, jobs),
-    { columns: [name, { title: "Status", cell: (job) => html`<span class="status ${STATUS_COLOURS[job.status]}">${job.status}</span>` }] },
-    ...scoreParts(metricColumns(), score),
-    { columns: [{ title: "Steps", classes: "n", cell: steps }, { title: "GPU-hours", classes: "n", cell: hours }] },
-  ], jobs.slice(0, rows), (job) => html`data-id="${job.id}"`);
-}
-
-function seedTable(metrics) {
-  const { groups } = comparison, score = ({ name }, title) => ({ title, classes: "n", cell: (group) => spread(group.metrics[name], group.jobs.length) });
-  return html`<div class="title"><h2>Means over seeds</h2><span class="muted small">${SPREAD_NOTE}</span></div>${partedTable("Table of seeds", [
-    { columns: [{ title: "Jobs", classes: "nowrap", cell: ({ jobs }) => html`${swatchOf(jobs.find((id) => colours.has(id)))}${jobNumbers(jobs)}` }] },
-    variedPart(Object.keys(groups[0].values), groups),
-    ...scoreParts(metrics, score),
-    { columns: [groups.some((group) => group.left_out.length) && { title: "Left out", cell: (group) => jobNumbers(group.left_out) }] },
-  ], groups.slice(0, rows), (group) => html`data-id="${group.jobs.join(" ")}"`)}`;
-}
+/** @typedef {{ jobs: number[], name: string, curves: Curves[] }} Configuration */
+/** @typedef {Map<number, string | undefined>} Colours */
 
 const selection = () => remembered("jobs", "sweep", "metric", "sort");
-function draw(data) {
-  ({ comparison, columns: columnNames } = data);
-  lines = toLines(data.curves);
-  assignColours();
-  const { metric, metrics, goal, jobs, groups } = comparison, isRanked = !comparison.unranked.includes(metric);
-  $("h1").textContent = `${query.has("sweep") ? `${query.get("sweep")}: ` : ""}${many(jobs.length, "job")}${isRanked ? ` by ${metric}` : ", not ranked"}`;
-  $("#about").textContent = `${isRanked ? `${goal === "maximize" ? "Higher" : "Lower"} is better.` : "They are in the order of their numbers."}${colours.size < jobs.length ? ` The charts show the ${colours.size} jobs that have a colour in the table.` : ""}`;
-  $("#band").hidden = lines.every((line) => line.jobs.length === 1);
-  fill("#warnings", data.warnings_brief.map((text) => html`<p class="warn">${prose(capital(text))}.</p>`));
-  if ($("#metric").options.length !== metrics.length) fill("#metric", metrics.map(({ name }) => name).sort().map((name) => html`<option value="${name}" ${name === metric && html`selected`}>${name}</option>`));
-  $("#csv").href = `/api/compare.csv?${parameters(selection())}`;
-  fill("#jobs", html`<div class="title"><h2>Jobs</h2></div>${jobTable()}${jobs.some((job) => metrics.some((it) => isEarlier(job, it))) && html`<p class="muted small">* measured at an earlier step than that of the job's weights</p>`}`);
-  // Test scores have a table of their own, and the tests over seeds stand below the score that they are about.
-  const tested = testScores(data);
-  fill("#study", tested);
-  fill("#seeds", groups.length > 0 && html`${seedTable(metricColumns().filter((it) => !tested || it.source !== "eval_job"))}${!tested && data.study && seedTests(data.study)}`);
-  $("#more").hidden = jobs.length <= rows;
-  drawCurves();
-  const differences = JSON.stringify(data.contrasts);
-  if (differences !== shownDifferences) drawDifferences($("#differences"), data.contrasts, nameOf);
-  shownDifferences = differences;
+
+/**
+ * @param {Comparison} comparison
+ * @param {number} id
+ */
+function nameOf({ jobs }, id) {
+  const job = jobs.find((it) => it.id === id);
+  return trialName(job?.values ?? {}, [id], job?.name);
 }
 
-const request = () => `/api/compare?${parameters({ ...selection(), ...zoomedSteps() })}`;
-const reload = reloader(async () => draw(await api(request())), (error) => fill("#warnings", problem(error)));
+/**
+ * Returns the configurations that have curves. A job that is in no mean is one.
+ * @param {CompareReply} reply
+ * @returns {Configuration[]}
+ */
+function configurationsOf({ comparison, curves }) {
+  const groupOf = (/** @type {number} */ id) => comparison.groups.find((group) => group.jobs.includes(id));
+  const byGroup = Map.groupBy(
+    curves.toSorted((a, b) => a.id - b.id),
+    ({ id }) => groupOf(id) ?? id,
+  );
+  return [...byGroup.values()].map((own) => {
+    const jobs = own.map(({ id }) => id);
+    const name = jobs.length > 1 ? trialName(groupOf(jobs[0])?.values ?? {}, jobs) : nameOf(comparison, jobs[0]);
+    return { jobs, name, curves: own.map(({ points }) => points) };
+  });
+}
 
-start("Jobs", request(), (first) => {
-  fill("#main", html`<div class="head"><div><h1></h1><p class="muted" id="about"></p><div id="warnings"></div></div>
-      <div class="actions"><label class="inline-label" for="metric">Rank by</label><select id="metric"></select><a class="button" id="csv" download>Download CSV</a></div></div>
-    <section aria-labelledby="overlay-title"><div class="title"><h2 id="overlay-title">Curves</h2>
-      <span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span><span id="band">${BAND_NOTE}</span></span>
-      <div id="tools"></div></div><div class="charts leading" id="leading"></div></section>
-    <section id="study"></section><section id="seeds"></section><section id="jobs"></section><section id="more"><button>Show more</button></section><section id="differences"></section><section class="charts" id="minor" aria-label="More curves"></section>`);
-  charts = new Charts($("#tools"), reload);
-  draw(first);
-  $("#metric").onchange = () => { remember({ metric: $("#metric").value, offset: null }); reload(); };
-  $("#more button").onclick = () => { rows += ROWS; reload(); };
-  markOnHover($("#main"));
-  if (query.has("sweep") || comparison.jobs.some((job) => !FINAL.includes(job.phase))) live("/events/fleet", { fleet: reload });
+/**
+ * Returns the colour of each job. A job keeps the one that it had `before`, and seeds have that of their first job.
+ * @param {Configuration[]} configurations
+ * @param {Colours} before
+ * @returns {Colours}
+ */
+function coloursOf(configurations, before) {
+  const earlier = configurations.map(({ jobs }) => before.get(jobs[0]));
+  const kept = earlier.map((colour, index) => (earlier.indexOf(colour) === index ? colour : undefined));
+  const free = COLOURS.filter((colour) => !kept.includes(colour));
+  const all = kept.map((colour) => colour ?? free.shift());
+  return new Map(configurations.flatMap(({ jobs }, index) => jobs.map((id) => [id, all[index]])));
+}
+
+/**
+ * Returns a chart for each metric, with the training and the held-out values of each configuration.
+ * @param {Configuration[]} configurations
+ * @param {Colours} colours
+ * @param {string} ranking
+ */
+function overlays(configurations, colours, ranking) {
+  const names = new Set(
+    configurations.flatMap((it) => it.curves).flatMap((curves) => Object.keys(curves).map(withoutEval)),
+  );
+  const leading = [...new Set([withoutEval(ranking), names.has("reward") ? "reward" : "loss"])];
+  const overlay = (/** @type {string} */ metric) => {
+    const series = configurations.flatMap(({ jobs, name, curves }) => {
+      const [id, colour] = [jobs.join(" "), colours.get(jobs[0])];
+      const [training, heldOut] = [metric, `eval_${metric}`].map((key) => meanCurve(curves.map((it) => it[key])));
+      return [
+        { id, name: `${name}, training`, kind: `${colour} training`, isQuiet: Boolean(heldOut), points: training },
+        { id, name, kind: `${colour} held`, points: heldOut, isHeldOut: true },
+      ];
+    });
+    return { name: metric, title: metricTitle(metric), isLarge: leading.includes(metric), series };
+  };
+  return chartsOf(leading.map(overlay), [...names].filter((name) => !leading.includes(name)).map(overlay));
+}
+
+/**
+ * Returns whether a job's value was measured before the step of its weights.
+ * @param {ComparedJob} job
+ * @param {Metric} metric
+ */
+const isEarlier = (job, { name, source }) =>
+  source === "held_out" && (job.metrics[name]?.step ?? Infinity) < (job.result_step ?? 0);
+
+/** @param {string | undefined} colour */
+const swatch = (colour) => html`<i class="swatch ${colour ?? "none"}"></i>`;
+
+/** @type {import("./tables.js").Column<ComparedJob>[]} */
+const WORK_COLUMNS = [
+  {
+    title: "Steps",
+    classes: "n",
+    cell: ({ steps, steps_total: all }) =>
+      steps === null ? "–" : `${number(steps)}${all && all > steps ? ` of ${number(all)}` : ""}`,
+  },
+  {
+    title: "GPU-hours",
+    classes: "n",
+    cell: ({ gpu_hours: hours, device }) =>
+      html`${number(hours, hours < 0.1 ? 4 : 2)}${device === "cpu" && html`<span class="muted"> on CPU</span>`}`,
+  },
+];
+
+/**
+ * @param {CompareReply} reply
+ * @param {Colours} colours
+ * @param {number} count
+ */
+function jobSection({ comparison, columns, result_warnings }, colours, count) {
+  const { keys, jobs, metrics } = comparison;
+  /** @param {Measurement | undefined} found */
+  const best = (found) =>
+    html`${loss(found?.best)}${found && html`<span class="muted"> at ${number(found.best_step)}</span>`}`;
+  /** @type {(metric: Metric, title: string) => (import("./tables.js").Column<ComparedJob> | false)[]} */
+  const score = (metric, title) => [
+    {
+      title,
+      classes: "n",
+      cell: (job) => `${isEarlier(job, metric) ? "*" : ""}${loss(job.metrics[metric.name]?.value)}`,
+    },
+    metric.name === comparison.metric &&
+      metric.source === "held_out" && {
+        title: "Best, at step",
+        classes: "n",
+        cell: (job) => best(job.metrics[metric.name]),
+      },
+  ];
+  /** @type {import("./tables.js").Part<ComparedJob>[]} */
+  const parts = [
+    {
+      columns: [
+        { title: "Job", classes: "nowrap", cell: ({ id }) => html`${swatch(colours.get(id))}${jobNumbers([id])}` },
+      ],
+    },
+    variedPart(keys, jobs),
+    {
+      columns: [
+        // The name of a trial is only another number.
+        !query.has("sweep") && {
+          title: "Name",
+          classes: "nowrap",
+          cell: (job) => html`<a class="job" href="/jobs/${job.id}"><b>${job.name}</b></a>`,
+        },
+        { title: "Status", cell: (job) => html`${statusWord(job)}${resultWarnings(result_warnings[job.id])}` },
+      ],
+    },
+    ...scoreParts(metricsNamed(columns, comparison), score),
+    { columns: WORK_COLUMNS },
+  ];
+  const table = partedTable("Table of jobs", parts, jobs.slice(0, count), ({ id }) => ({ key: id, "data-id": id }));
+  const hasStar = jobs.some((job) => metrics.some((metric) => isEarlier(job, metric)));
+  return section("jobs", "Jobs", [
+    table,
+    hasStar && html`<p class="muted small">* measured at an earlier step than that of the job's weights</p>`,
+  ]);
+}
+
+/**
+ * Test scores have a table of their own, and the tests over seeds stand below the score that they are about.
+ * @param {CompareReply} reply
+ * @param {Colours} colours
+ * @param {number} count
+ * @param {boolean} hasTestScores
+ */
+function seedSection({ comparison, columns, study }, colours, count, hasTestScores) {
+  const { groups } = comparison;
+  if (!groups.length) return false;
+  const metrics = metricsNamed(columns, comparison).filter((it) => !hasTestScores || it.source !== "eval_job");
+  /** @type {import("./tables.js").Part<SeedGroup>[]} */
+  const parts = [
+    {
+      columns: [
+        {
+          title: "Jobs",
+          classes: "nowrap",
+          cell: ({ jobs }) => html`${swatch(jobs.map((id) => colours.get(id)).find(Boolean))}${jobNumbers(jobs)}`,
+        },
+      ],
+    },
+    variedPart(Object.keys(groups[0].values), groups),
+    ...scoreParts(metrics, ({ name }, title) => [
+      { title, classes: "n", cell: (/** @type {SeedGroup} */ it) => spread(it.metrics[name], it.jobs.length) },
+    ]),
+    {
+      columns: [
+        groups.some((it) => it.left_out.length) && { title: "Left out", cell: (it) => jobNumbers(it.left_out) },
+      ],
+    },
+  ];
+  const table = partedTable("Table of seeds", parts, groups.slice(0, count), ({ jobs }) => ({
+    key: jobs[0],
+    "data-id": jobs.join(" "),
+  }));
+  return section("seeds", "Means over seeds", [table, !hasTestScores && seedTests(study)], remark(SPREAD_NOTE));
+}
+
+/**
+ * @param {CompareReply} reply
+ * @param {Colours} colours
+ */
+function head({ comparison: { metric, metrics, goal, jobs, unranked }, warnings_brief }, colours) {
+  const isRanked = !unranked.includes(metric);
+  const order = isRanked
+    ? `${goal === "maximize" ? "Higher" : "Lower"} is better.`
+    : "They are in the order of their numbers.";
+  const choices = metrics.map(({ name }) => [name, name]).sort();
+  return html`<div class="head"><div><h1>${query.has("sweep") && `${query.get("sweep")}: `}${many(jobs.length, "job")}${isRanked ? ` by ${metric}` : ", not ranked"}</h1>
+      <p class="muted" id="about">${order}${colours.size < jobs.length && ` The charts show the ${colours.size} jobs that have a colour in the table.`}</p>
+      <div id="warnings">${warningLines(warnings_brief.map((text) => `${capital(text)}.`))}</div></div>
+    <div class="actions"><label class="inline-label">Rank by ${select({ id: "metric", label: "Rank by", value: query.get("metric") ?? metric }, choices, (it) => refilter({ metric: it }))}</label>
+      <a class="button" id="csv" download="" href="/api/compare.csv?${parameters(selection())}">Download CSV</a></div></div>`;
+}
+
+/** @param {{ reply: CompareReply }} props */
+function CompareView({ reply }) {
+  const { comparison } = reply;
+  useTitle(`Compare ${query.get("sweep") ?? many(comparison.jobs.length, "job")}`);
+  const [count, setCount] = useState(PAGE_ROWS);
+  const [configurations, assigned] = [configurationsOf(reply), useRef(/** @type {Colours} */ (new Map()))];
+  assigned.current = coloursOf(configurations, assigned.current);
+  const colours = assigned.current;
+  const {
+    tools,
+    charts: [leading, minor],
+  } = overlays(configurations, colours, comparison.metric);
+  const key = html`<span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span>
+    ${configurations.some((it) => it.jobs.length > 1) && html`<span>${BAND_NOTE}</span>`}</span>`;
+  const tested = testScores(reply);
+  return html`${head(reply, colours)}${section("curves", "Curves", html`<div class="charts leading" id="leading">${leading}</div>`, [key, tools])}
+    ${tested}${seedSection(reply, colours, count, Boolean(tested))}${jobSection(reply, colours, count)}
+    ${comparison.jobs.length > count && html`<section><button onClick=${() => setCount(count + PAGE_ROWS)}>Show more</button></section>`}
+    ${differenceSection(reply.contrasts, (id) => nameOf(comparison, id))}<section class="charts" id="minor" aria-label="More curves">${minor}</section>`;
+}
+
+mount("Jobs", () => {
+  const isMoving = (/** @type {CompareReply} */ { comparison }) => comparison.jobs.some(isOnGpu);
+  const live = useLive(`/api/compare?${parameters({ ...selection(), ...zoomedSteps() })}`, { isMoving });
+  return page(live, (reply) => html`<${CompareView} reply=${reply} />`);
 });
+markOnHover();

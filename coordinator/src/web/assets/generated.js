@@ -1,23 +1,65 @@
 // First rows that a generation job has written.
-"use strict";
-const GENERATED_ROWS = 10;
+import { useLive } from "./live.js";
+import { html } from "./render.js";
+import { linesOf, send } from "./requests.js";
+import { part, remark, section } from "./shell.js";
+import { scrollTable } from "./tables.js";
+import { asText, imagesIn, said, thumbnails, turns, visible } from "./text.js";
 
-// Reads no more of a JSONL file than its first rows.
-async function firstRows(href) {
-  const answer = await send(href);
-  if (!answer.ok) throw new Error(`the rows cannot be read: the coordinator answered ${answer.status}`);
+const ROWS = 10;
+
+/**
+ * Reads no more of a JSONL file than its first rows.
+ * @param {string} path
+ * @param {RequestInit} options
+ */
+async function firstRows(path, options) {
+  /** @type {Values[]} */
   const rows = [];
-  for await (const line of linesOf(answer)) if (rows.push(JSON.parse(line)) === GENERATED_ROWS) break;
+  for await (const line of linesOf(await send(path, options))) {
+    if (rows.push(JSON.parse(line)) === ROWS) break;
+  }
   return rows;
 }
 
-async function drawGenerated(section, id, href) {
-  const rows = await firstRows(href), keys = [...new Set(rows.flatMap(Object.keys))];
-  const isSchemas = (value) => Array.isArray(value) && value.length > 0 && value.every((it) => it?.function?.parameters);
-  const text = (value) => isSchemas(value) ? value.map((it) => it.function.name).join(", ") : asText(value);
-  const isImages = (value) => imagesIn(value).length > 0 && [value].flat().every((it) => it?.blake3);
-  const words = (value) => Array.isArray(value) && value.every((it) => it?.role) ? turns(value) : said(text(value));
-  const cell = (value) => value !== undefined && html`${thumbnails(id, imagesIn(value))}${!isImages(value) && words(value)}`;
-  fill(section, html`<div class="title"><h2>First rows</h2><span class="muted small"><code>fleetune generate --job ${id} --out rows.jsonl</code> downloads all</span></div>
-    ${rows.length ? scrollTable("Generated rows", keys.map((key) => html`<th>${visible(key)}</th>`), rows.map((row) => html`<tr>${keys.map((key) => html`<td class="generated">${cell(row[key])}</td>`)}</tr>`)) : html`<p class="empty">The first file has no row.</p>`}`);
+/**
+ * Shows a conversation as turns, the schemas of tools by their names, and any other value as text.
+ * @param {unknown} value
+ */
+function words(value) {
+  if (!Array.isArray(value) || !value.length) return said(asText(value));
+  if (value.every((it) => it?.role)) return turns(value);
+  return said(
+    value.every((it) => it?.function?.parameters) ? value.map((it) => it.function.name).join(", ") : asText(value),
+  );
+}
+
+/**
+ * @param {number} job
+ * @param {unknown} value
+ */
+function cell(job, value) {
+  const images = imagesIn(value);
+  const hasOnlyImages = images.length > 0 && [value].flat().every((it) => images.some((image) => image === it));
+  return value !== undefined && html`${thumbnails(job, images)}${!hasOnlyImages && words(value)}`;
+}
+
+/** @param {{ job: number, path: string }} props */
+export function GeneratedRows({ job, path }) {
+  return part(useLive(path, { load: firstRows, isFixed: true }), (rows) => {
+    const columns = [...new Set(rows.flatMap(Object.keys))].map((key) => ({
+      title: visible(key),
+      classes: "generated",
+      cell: (/** @type {Values} */ row) => cell(job, row[key]),
+    }));
+    const content = rows.length
+      ? scrollTable("Generated rows", columns, rows)
+      : html`<p class="empty">The first file has no row.</p>`;
+    return section(
+      "outcome",
+      "First rows",
+      content,
+      remark(html`<code>fleetune generate --job ${job} --out rows.jsonl</code> downloads all`),
+    );
+  });
 }

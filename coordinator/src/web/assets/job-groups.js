@@ -1,119 +1,86 @@
-// @ts-check
 // Rows of the list of jobs, with the jobs of each pipeline and of each other sweep below one row that unfolds them.
-
-/**
- * @typedef {object} Job
- * @property {number} id
- * @property {string} user
- * @property {string} status
- * @property {string | null} sweep
- * @property {string | null} [pipeline]
- */
-
-/**
- * @typedef {object} Group
- * @property {"pipeline" | "sweep"} kind
- * @property {string} name
- * @property {Job[]} jobs
- */
+import { query, remember } from "./address.js";
+import { capital, number } from "./format.js";
+import { addressOf, statusWord } from "./job-names.js";
+import { html } from "./render.js";
+import { joined } from "./text.js";
 
 /** Most jobs of a group that is unfolded at first. */
 const UNFOLDED_MAX = 3;
-/** @type {Record<string, string | undefined>} */
-const STATUS_COLOURS = { running: "good", failed: "bad", aborted: "bad" };
-
-/** @param {Pick<Group, "kind" | "name">} group */
-const keyOf = ({ kind, name }) => `${kind}:${name}`;
-
-/**
- * Returns the groups and the jobs that are in none. A group has the place of its first job.
- * @param {Job[]} jobs
- * @returns {(Group | Job)[]}
- */
-function grouped(jobs) {
-  /** @type {Map<string | number, Group | Job>} */
-  const entries = new Map();
-  for (const job of jobs) {
-    const name = job.pipeline ?? job.sweep;
-    if (name === null) {
-      entries.set(job.id, job);
-      continue;
-    }
-    /** @type {Group} */
-    const group = { kind: job.pipeline ? "pipeline" : "sweep", name, jobs: [job] };
-    const known = entries.get(keyOf(group));
-    if (known && "jobs" in known) known.jobs.push(job);
-    else entries.set(keyOf(group), group);
-  }
-  return [...entries.values()];
-}
-
-/**
- * Counts the jobs of each status, as in `2 running, 9 succeeded`.
- * @param {Job[]} jobs
- */
-function statusCounts(jobs) {
-  const byStatus = [...Map.groupBy(jobs, (job) => job.status)];
-  return byStatus.map(
-    ([status, { length }], index) =>
-      html`${index > 0 && ", "}<span class="${STATUS_COLOURS[status]}">${number(length)} ${status}</span>`,
-  );
-}
-
-/**
- * Links to the page of each sweep in a group.
- * @param {Group} group
- */
-function sweepLinks({ kind, jobs }) {
-  const names = new Set(jobs.flatMap((job) => job.sweep ?? []));
-  return [...names].map((name) => {
-    const text = kind === "sweep" ? "Ranking and curves" : `Sweep ${name}`;
-    return html`<a href="/sweeps/${encodeURIComponent(name)}">${text}</a>`;
-  });
-}
 
 /**
  * @typedef {object} Layout
  * @property {number} columns Number of the table's columns.
  * @property {boolean} isFiltered Whether the visitor has searched, and so wants to see each job.
  * @property {boolean} hasPages Whether a group may have more jobs on another page.
- * @property {(job: Job) => Html} row
+ * @property {(job: ListedJob) => Shown} row
  */
 
 /**
- * @param {Group} group
- * @param {Layout} layout
+ * Returns the key of a job's group, or its number if it is in none.
+ * @param {ListedJob} job
  */
-function groupBody(group, { columns, isFiltered, hasPages, row }) {
-  const key = keyOf(group);
-  const { kind, name, jobs } = group;
-  const isOpenAtFirst = isFiltered || jobs.length <= UNFOLDED_MAX;
-  const isOpen = query.getAll("open").includes(key) || (isOpenAtFirst && !query.getAll("folded").includes(key));
-  const owner = jobs[0].user && `, by ${jobs[0].user}`;
-  return html`<tbody class="grouped"><tr role="row"><th role="rowheader" scope="rowgroup" colspan="${columns}"><div>
-    <button class="group" id="${encodeURIComponent(key)}" data-group="${key}" aria-expanded="${String(isOpen)}">${capital(kind)} ${name}</button>
-    <span class="muted counts">${statusCounts(jobs)}${hasPages && " on this page"}${owner}</span>${sweepLinks(group)}</div></th></tr>
-    ${isOpen && jobs.map(row)}</tbody>`;
+function groupOf({ id, pipeline, sweep }) {
+  if (pipeline) return `pipeline:${pipeline}`;
+  return sweep ? `sweep:${sweep}` : id;
 }
 
 /**
- * Returns the bodies of the table: one for each group, and one for each other job.
- * @param {Job[]} jobs
- * @param {Layout} layout
+ * Counts the jobs of each status, as in `2 running, 9 succeeded`.
+ * @param {ListedJob[]} jobs
  */
-export function groupedBodies(jobs, layout) {
-  return grouped(jobs).map((entry) =>
-    "jobs" in entry ? groupBody(entry, layout) : html`<tbody>${layout.row(entry)}</tbody>`,
+const statusCounts = (jobs) =>
+  joined(
+    [...Map.groupBy(jobs, (job) => job.status)].map(([status, { length }]) =>
+      statusWord({ status }, `${number(length)} ${status}`),
+    ),
   );
+
+/**
+ * Links to the pages of a group's pipeline and sweeps.
+ * @param {ListedJob[]} jobs
+ */
+function links(jobs) {
+  const [{ pipeline }] = jobs;
+  const sweeps = [...new Set(jobs.flatMap((job) => job.sweep ?? []))].map(
+    (name) =>
+      html`<a key=${name} href=${addressOf("sweeps", name)}>${pipeline ? `Sweep ${name}` : "Ranking and curves"}</a>`,
+  );
+  return html`${pipeline && html`<a href=${addressOf("pipelines", pipeline)}>Stages</a>`}${sweeps}`;
 }
 
 /**
- * Folds or unfolds the group of a button. The address keeps that choice.
+ * Folds or unfolds a group. The address keeps that choice.
  * @param {string} key
  * @param {boolean} isOpen
  */
-export function setOpen(key, isOpen) {
+function setOpen(key, isOpen) {
   /** @type {(list: string, has: boolean) => string[]} */
   const keys = (list, has) => [...query.getAll(list).filter((other) => other !== key), ...(has ? [key] : [])];
   remember({ open: keys("open", isOpen), folded: keys("folded", !isOpen) });
 }
+
+/**
+ * @param {string} key
+ * @param {ListedJob[]} jobs
+ * @param {Layout} layout
+ */
+function groupBody(key, jobs, { columns, isFiltered, hasPages, row }) {
+  const isOpenAtFirst = isFiltered || jobs.length <= UNFOLDED_MAX;
+  const isOpen = query.getAll("open").includes(key) || (isOpenAtFirst && !query.getAll("folded").includes(key));
+  const owner = jobs[0].user && `, by ${jobs[0].user}`;
+  return html`<tbody key=${key} class="grouped"><tr role="row"><th role="rowheader" scope="rowgroup" colspan=${columns}><div>
+    <button class="group" data-group=${key} aria-expanded=${isOpen} onClick=${() => setOpen(key, !isOpen)}>${capital(key.replace(":", " "))}</button>
+    <span class="muted counts">${statusCounts(jobs)}${hasPages && " on this page"}${owner}</span>${links(jobs)}</div></th></tr>
+    ${isOpen && jobs.map(row)}</tbody>`;
+}
+
+/**
+ * Returns the bodies of the table: one for each group at the place of its first job, and one for each other job.
+ * @param {ListedJob[]} jobs
+ * @param {Layout} layout
+ */
+export const groupedBodies = (jobs, layout) =>
+  [...Map.groupBy(jobs, groupOf)].map(([key, own]) =>
+    typeof key === "string" ? groupBody(key, own, layout) : html`<tbody key=${key}>${layout.row(own[0])}</tbody>`,
+  );

@@ -1,69 +1,67 @@
-// Pipelines with their stages, for the fleet's page and for their list.
-import { stackedTable, statusWord } from "./tables.js";
+// Pipelines with their stages, for the fleet's page, for their list and for their own pages.
+import { ask } from "./actions.js";
+import { many } from "./format.js";
+import { addressOf, statusWord } from "./job-names.js";
+import { may } from "./live.js";
+import { html } from "./render.js";
+import { stackedTable } from "./tables.js";
+import { prose } from "./text.js";
 import { ending } from "./times.js";
 
-const COLOURS = { running: "good", failed: "bad", waiting: "muted", skipped: "muted" };
-
-function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read }, { status }) {
-  // The id keeps the focus on a link while the page is redrawn.
-  const link = (kind, target, text) =>
-    html`<a id="${encodeURIComponent(`${kind}/${pipeline.name}/${name}`)}" href="/${kind}/${encodeURIComponent(target)}">${text}</a>`;
+/**
+ * @param {Stage} stage
+ * @param {string} status
+ */
+function stageItem({ name, phase, needs, job, sweep, message, can_read, is_queued }, status) {
   const jobText = `${sweep ? "best: " : ""}job ${job}`;
   const parts = [
-    sweep && link("sweeps", sweep, `sweep ${sweep}`),
-    job !== null && (can_read ? link("jobs", job, jobText) : html`<span class="muted">${jobText}</span>`),
+    sweep && html`<a href=${addressOf("sweeps", sweep)}>sweep ${sweep}</a>`,
+    job !== null &&
+      (can_read ? html`<a href="/jobs/${job}">${jobText}</a>` : html`<span class="muted">${jobText}</span>`),
     status === "waiting" && needs.length > 0 && html`<span class="muted">after ${needs.join(", ")}</span>`,
   ];
-  return html`<li><span>${name}</span> <span class="${COLOURS[phase]}">${status}</span> <span class="made">${parts}</span>
-    ${message && html`<span class="why small ${phase === "failed" ? "bad" : "muted"}">${prose(visible(message))}</span>`}</li>`;
+  return html`<li key=${name}><span>${name}</span> ${statusWord({ status: is_queued ? "queued" : status })} <span class="made">${parts}</span>
+    ${message && html`<span class="why small ${phase === "failed" ? "bad" : "muted"}">${prose(message)}</span>`}</li>`;
 }
 
-const stageItems = (pipeline) =>
-  pipeline.stages.map((stage, index) => stageItem(pipeline, stage, pipeline.stage_statuses[index]));
+/** @param {Pipeline} pipeline */
+export const stageList = ({ stages, stage_statuses }) =>
+  html`<ol class="stages">${stages.map((stage, index) => stageItem(stage, stage_statuses[index].status))}</ol>`;
 
-/** Error of the last stop of each pipeline. It stays while the page is redrawn. */
-const refusals = new Map();
-
-const stopId = (name) => encodeURIComponent(`stop/${name}`);
-
-function stopButton({ name, can_stop }) {
-  if (!can_stop || !may()) return "";
-  return html`<div class="stop-pipeline"><button id="${stopId(name)}" class="small" data-stop="${name}" aria-label="Stop and keep ${name}">Stop and keep</button>
-    <div class="small">${refusals.get(name)}</div></div>`;
+/** @param {Pipeline} pipeline */
+export function stopButton({ name, can_stop }) {
+  const stop = () =>
+    ask({
+      title: `Stop ${name}?`,
+      body: html`<p>No further stage begins. Those that train or generate end now, and keep their weights or rows.</p>`,
+      submit: "Stop pipeline",
+      isFinal: true,
+      work: async (send) => {
+        await send(`/api${addressOf("pipelines", name)}/stop`);
+        return { text: `The pipeline ${name} stops.` };
+      },
+    });
+  return (
+    can_stop &&
+    may() &&
+    html`<div class="stop-pipeline"><button data-stop=${name} aria-label="Stop and keep ${name}" onClick=${stop}>Stop and keep</button></div>`
+  );
 }
 
-async function stop(name) {
-  try {
-    await api(`/api/pipelines/${encodeURIComponent(name)}/stop`, {});
-    // The list of pipelines does not follow changes.
-    location.reload();
-  } catch (error) {
-    refusals.set(name, problem(error));
-    const place = document.getElementById(stopId(name))?.nextElementSibling;
-    if (place) fill(place, refusals.get(name));
-  }
-}
+/** @param {Pipeline} pipeline */
+export const lostTrials = ({ lost_trials }) =>
+  lost_trials > 0 && html`<div class="warn small">${many(lost_trials, "lost trial")}</div>`;
 
-// One listener serves the buttons of every redrawn table.
-document.addEventListener("click", ({ target }) => {
-  const name = target.closest("[data-stop]")?.dataset.stop;
-  if (name === undefined) return;
-  const text = "No further stage begins. Those that train or generate end now, and keep their weights or rows.";
-  confirmed(`Stop ${name}?`, text, "Stop pipeline", () => stop(name));
-});
-
+/** @type {import("./tables.js").Column<Pipeline>[]} */
 const COLUMNS = [
   {
     title: "Pipeline",
-    cell: ({ name, user, status, lost_trials }) =>
-      html`<b>${name}</b><div class="muted small">${user && `${user}, `}${statusWord({ status })}</div>
-        ${lost_trials > 0 && html`<div class="warn small">${many(lost_trials, "lost trial")}</div>`}`,
+    cell: (it) =>
+      html`<a href=${addressOf("pipelines", it.name)}><b>${it.name}</b></a><div class="muted small">${it.user && `${it.user}, `}${statusWord(it)}</div>${lostTrials(it)}`,
   },
-  {
-    title: "Stages",
-    cell: (pipeline) => html`<ol class="stages">${stageItems(pipeline)}</ol>`,
-  },
-  { title: "End", classes: "n", label: "end", cell: (pipeline) => html`${ending(pipeline)}${stopButton(pipeline)}` },
+  { title: "Stages", cell: stageList },
+  { title: "End", classes: "n", label: "end", cell: (it) => html`${ending(it)}${stopButton(it)}` },
 ];
 
-export const pipelineTable = (pipelines) => stackedTable("pipelines", COLUMNS, pipelines);
+/** @param {Pipeline[]} pipelines */
+export const pipelineTable = (pipelines) => stackedTable("pipelines", COLUMNS, pipelines, (it) => it.name);

@@ -1,5 +1,5 @@
-// One page of pipelines, newest first.
+// The list of pipelines.
+import { mountList } from "./group-list.js";
 import { pipelineTable } from "./pipeline-table.js";
-import { startList } from "./tables.js";
 
-startList("pipelines", pipelineTable, "No pipeline yet. `fleetune pipeline FILE` starts one.");
+mountList("pipelines", pipelineTable, "No pipeline yet. `fleetune pipeline FILE` starts one.");

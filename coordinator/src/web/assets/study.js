@@ -1,71 +1,128 @@
 // Scores of a comparison by their origin, and its `study`: the configurations, the baselines and the tests over seeds.
+import { loss, withoutEval } from "./format.js";
+import { html } from "./render.js";
+import { differenceLine } from "./scores.js";
+import { remark, section } from "./shell.js";
 import { partedTable } from "./tables.js";
+import { joined, visible } from "./text.js";
 import { variedPart } from "./trials.js";
 
 export const SPREAD_NOTE = "mean ± sample standard deviation of the newest complete job of each seed";
 
-/** Returns the heading of a metric's origin, and its name below that heading. */
+/**
+ * Returns the heading of a metric's origin, and its name below that heading.
+ * @param {Metric} metric
+ */
 function placeOf({ name, source }) {
-  if (source === "held_out") return ["Validation", name.replace(/^eval_/, "")];
+  if (source === "held_out") return ["Validation", withoutEval(name)];
   if (source === "training") return ["Training", name.replace(/^train_/, "")];
   const [score, ...set] = name.split("@");
   return [`Test on ${visible(set.join("@"))}`, score];
 }
 
-/** Returns a part of a `partedTable` for each origin. `columnsOf` gets a metric and its short name. */
-export function scoreParts(metrics, columnsOf) {
-  return [...Map.groupBy(metrics, (metric) => placeOf(metric)[0])].map(([title, some]) => ({
+/**
+ * Returns a part of a `partedTable` for each origin.
+ * @template T
+ * @param {Metric[]} metrics
+ * @param {(metric: Metric, shortName: string) => (import("./tables.js").Column<T> | false)[]} columnsOf
+ */
+export const scoreParts = (metrics, columnsOf) =>
+  [...Map.groupBy(metrics, (metric) => placeOf(metric)[0])].map(([title, some]) => ({
     title,
     columns: some.flatMap((metric) => columnsOf(metric, visible(placeOf(metric)[1]))),
   }));
-}
 
-/** Shows a mean with its deviation, and with its count if some of the row's `seeds` lack the score. */
+/**
+ * @param {string[]} names
+ * @param {Comparison} comparison
+ */
+export const metricsNamed = (names, { metrics }) =>
+  names.flatMap((name) => metrics.find((it) => it.name === name) ?? []);
+
+/**
+ * Shows a mean with its deviation, and with its count if some of the row's `seeds` lack the score.
+ * @param {Spread | undefined} found
+ * @param {number} seeds
+ */
 export function spread(found, seeds) {
   if (!found) return "–";
-  const count = found.n < seeds && html` <span class="muted">n = ${found.n}</span>`;
+  const count = found.n < seeds && html`${" "}<span class="muted">n = ${found.n}</span>`;
   return html`${loss(found.mean)}${found.std !== null && ` ± ${loss(found.std)}`}${count}`;
 }
 
-export const jobNumbers = (ids) => ids.map((id) => html`<a href="/jobs/${id}">${id}</a> `);
+/** @param {number[]} ids */
+export const jobNumbers = (ids) =>
+  joined(
+    ids.map((id) => html`<a href="/jobs/${id}">${id}</a>`),
+    " ",
+  );
 
-/** Returns the tests between configurations. */
+/**
+ * Shows the tests between configurations.
+ * @param {Study} study
+ */
 export const seedTests = ({ tests }) =>
   tests.length > 0 && html`<div class="tests"><h3>Tests over seeds</h3>${tests.map(differenceLine)}</div>`;
 
-/** Returns the varied keys, and those in which only the bases differ. */
+/**
+ * Returns the varied keys, and those in which only the bases differ.
+ * @param {Study} study
+ */
 function keysOf({ keys, baselines }) {
   const pairs = baselines.flatMap(({ values }) => Object.entries(values));
-  const differs = ([key, value]) =>
-    pairs.some((it) => it[0] === key && JSON.stringify(it[1]) !== JSON.stringify(value));
-  return [...new Set([...keys, ...pairs.filter(differs).map(([key]) => key)])];
+  const differing = pairs.filter(([key, value]) =>
+    pairs.some((it) => it[0] === key && JSON.stringify(it[1]) !== JSON.stringify(value)),
+  );
+  return [...new Set([...keys, ...differing.map(([key]) => key)])];
 }
 
-/** Shows the name of a row, with the reasons not to take its scores as they are. */
+/** @typedef {{ name: string, marks?: string[], values: Values, jobs: number[], seeds?: number, score: (name: string) => Shown }} Row */
+
+/**
+ * Shows the name of a row, with the reasons not to take its scores as they are.
+ * @param {Row} row
+ */
 const markedName = ({ name, marks = [] }) =>
   html`${visible(name)}${marks.map((mark) => html`<div class="warn small">${visible(mark)}</div>`)}`;
 
-/** Returns the test scores in a reply of `/api/compare`, or `false` if it has none. */
+/**
+ * Shows the test scores of a comparison, or returns `false` if it has none.
+ * @param {CompareReply} reply
+ */
 export function testScores({ study, comparison }) {
-  const metrics = study.columns.map((name) => comparison.metrics.find((it) => it.name === name));
+  const metrics = metricsNamed(study.columns, comparison);
   if (metrics[0]?.source !== "eval_job" || !study.configurations.length) return false;
-  const trained = study.configurations.map((it) => ({ ...it, name: "fine-tuned", seeds: it.jobs.length }));
-  const baselines = study.baselines.map((it) => ({ ...it, jobs: [it.evaluation] }));
+  /** @type {Row[]} */
+  const trained = study.configurations.map((it) => ({
+    ...it,
+    name: "fine-tuned",
+    seeds: it.jobs.length,
+    score: (name) => spread(it.scores[name], it.jobs.length),
+  }));
+  /** @type {Row[]} */
+  const baselines = study.baselines.map((it) => ({
+    ...it,
+    jobs: [it.evaluation],
+    score: (name) => loss(it.scores[name]),
+  }));
   const rows = [...trained, ...baselines];
-  const score = ({ name }, title) => ({
-    title,
-    classes: "n",
-    cell: ({ scores, seeds }) => (seeds ? spread(scores[name], seeds) : loss(scores[name])),
-  });
+  /** @type {import("./tables.js").Part<Row>[]} */
   const parts = [
     { columns: [{ title: "Answers by", classes: "nowrap", cell: markedName }] },
     variedPart(keysOf(study), rows),
     { columns: [{ title: "Seeds", classes: "n", cell: ({ seeds }) => seeds }] },
-    ...scoreParts(metrics, score),
+    ...scoreParts(metrics, ({ name }, title) => [
+      { title, classes: "n", cell: (/** @type {Row} */ row) => row.score(name) },
+    ]),
     { columns: [{ title: "Jobs", cell: ({ jobs }) => jobNumbers(jobs) }] },
   ];
-  const attributes = ({ seeds, jobs }) => (seeds ? html`data-id="${jobs.join(" ")}"` : html`class="baseline"`);
-  const note = trained.some(({ seeds }) => seeds > 1) && html`<span class="muted small">${SPREAD_NOTE}</span>`;
-  return html`<div class="title"><h2>Test scores</h2>${note}</div>
-    ${partedTable("Table of test scores", parts, rows, attributes)}${seedTests(study)}`;
+  const attributes = (/** @type {Row} */ { seeds, jobs, name }) =>
+    seeds ? { key: jobs[0], "data-id": jobs.join(" ") } : { key: `${name} ${jobs}`, class: "baseline" };
+  const note = study.configurations.some(({ jobs }) => jobs.length > 1) && remark(SPREAD_NOTE);
+  return section(
+    "study",
+    "Test scores",
+    [partedTable("Table of test scores", parts, rows, attributes), seedTests(study)],
+    note,
+  );
 }

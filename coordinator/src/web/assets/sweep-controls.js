@@ -1,104 +1,116 @@
-// Buttons that change a sweep, and the dialog for its priority and concurrency.
+// Buttons that change a sweep, for its owner and for admins.
+import { ActionButton, ask } from "./actions.js";
+import { many } from "./format.js";
+import { addressOf } from "./job-names.js";
+import { may } from "./live.js";
+import { html } from "./render.js";
 
-/** Warnings or error of the last change. They stay while the page is redrawn. */
-let outcome = "";
-
-const FIELDS = [
+/** @type {{ key: keyof SweepSettings, title: string, hint: string, min: number, request: (value: number) => object }[]} */
+const SETTINGS = [
   {
     key: "priority",
     title: "Priority",
     hint: "a higher one goes first",
+    min: -(2 ** 31),
     request: (priority) => ({ change: "priority", priority }),
-    limits: html`min="${-(2 ** 31)}" max="${2 ** 31 - 1}"`,
   },
   {
     key: "max_concurrent",
     title: "Concurrency",
     hint: "most trials queued or running at once",
+    min: 1,
     request: (trials) => ({ change: "concurrency", trials }),
-    limits: html`min="1" max="${Number.MAX_SAFE_INTEGER}"`,
   },
 ];
+const WHOLE_MAX = 2 ** 31 - 1;
 
-/** Sends only the values that the visitor has changed. */
-function editSettings(name, settings, change) {
-  const field = ({ key, title, hint, limits }) =>
-    html`<label>${title} <span class="muted small">${hint}</span><input type="number" name="${key}" value="${settings[key]}" ${limits} ${settings[key] === null ? html`placeholder="default"` : html`required`}></label>`;
-  const form = html`<form class="annotate"><h2 id="settings-title">Scheduling of ${name}</h2>${FIELDS.map(field)}<div id="unsaved"></div>
-    <div class="actions"><button class="primary">Save</button><button type="button">Cancel</button></div></form>`;
-  const dialog = document.body.appendChild(fill(document.createElement("dialog"), form));
-  dialog.setAttribute("aria-labelledby", "settings-title");
-  dialog.onclose = () => {
-    dialog.remove();
-    $("#settings")?.focus();
-  };
-  $("[type=button]", dialog).onclick = () => dialog.close();
-  dialog.onsubmit = async (event) => {
-    event.preventDefault();
-    try {
-      for (const { key, request } of FIELDS) {
-        const input = event.target.elements[key];
-        if (input.value === input.defaultValue) continue;
-        await change(request(input.valueAsNumber));
-        input.defaultValue = input.value;
+/** @param {string} name */
+const routeOf = (name) => `/api${addressOf("sweeps", name)}`;
+
+/**
+ * Sends only the values that the visitor has changed.
+ * @param {string} name
+ * @param {SweepSettings} settings
+ */
+const editSettings = (name, settings) =>
+  ask({
+    title: `Scheduling of ${name}`,
+    body: SETTINGS.map(
+      ({ key, title, hint, min }) =>
+        html`<label>${title} <span class="muted small">${hint}</span>
+          <input type="number" name=${key} defaultValue=${settings[key] ?? ""} min=${min} max=${WHOLE_MAX} placeholder="default" required=${settings[key] !== null} /></label>`,
+    ),
+    submit: "Save",
+    work: async (send, fields) => {
+      const warnings = [];
+      for (const { key, request } of SETTINGS.filter(({ key }) => fields[key].value !== fields[key].defaultValue)) {
+        warnings.push(...(await send(routeOf(name), request(fields[key].valueAsNumber))).warnings);
       }
-      dialog.close();
-    } catch (error) {
-      fill($("#unsaved", dialog), problem(error));
-    }
-  };
-  dialog.showModal();
-}
+      return { text: "The scheduling is saved.", warnings };
+    },
+  });
 
-/** Fills `#controls` and `#outcome`. `settings` are there for the sweep's owner, and `reload` follows each change. */
-export function drawControls({ sweep, settings }, reload) {
-  const change = async (request, path = "") => {
-    const reply = await api(`/api/sweeps/${encodeURIComponent(sweep.name)}${path}`, request);
-    await reload();
-    return reply;
-  };
-  const showOutcome = async (reply) => {
-    try {
-      const { warnings = [] } = await reply;
-      outcome = warnings.map((text) => html`<p class="warn">${prose(text)}</p>`);
-    } catch (error) {
-      outcome = problem(error);
-    }
-    fill("#outcome", outcome);
-  };
-  const act = (word) => showOutcome(change({ change: word }));
-  const stop = () =>
-    confirmed(
-      `Stop ${sweep.name}?`,
-      "No further trial begins. Those that have begun end after their current step, and keep their weights.",
-      "Stop sweep",
-      () => showOutcome(change({}, "/stop")),
-    );
-  const cancel = () =>
-    confirmed(
-      `Cancel ${sweep.name}?`,
-      "All its trials end now, without a result; “Stop and keep” saves their weights.",
-      "Cancel sweep",
-      () => act("cancel"),
-    );
-  const isOpen = ["running", "paused"].includes(sweep.phase);
-  const buttons = [
-    sweep.can_retry && { id: "retry", text: "Retry missing trials", click: () => act("retry") },
-    isOpen &&
-      settings && {
-        id: "settings",
-        text: "Priority and concurrency",
-        click: () => editSettings(sweep.name, settings, change),
-      },
-    sweep.phase === "running" && !sweep.stopping && { id: "pause", text: "Pause", click: () => act("pause") },
-    sweep.phase === "paused" && { id: "pause", text: "Resume", click: () => act("resume") },
-    isOpen && { id: "stop", text: "Stop and keep", click: stop },
-    isOpen && { id: "cancel", text: "Cancel sweep", classes: "danger", click: cancel },
-  ].filter((button) => button && may());
-  fill(
-    "#controls",
-    buttons.map(({ id, text, classes }) => html`<button id="${id}" class="${classes}">${text}</button>`),
-  );
-  for (const { id, click } of buttons) $(`#${id}`).onclick = click;
-  fill("#outcome", outcome);
+/** @param {string} name */
+const extend = (name) =>
+  ask({
+    title: `Extend ${name}`,
+    body: html`<label>Further trials<input type="number" name="trials" defaultValue="4" min="1" max=${WHOLE_MAX} required /></label>`,
+    submit: "Extend",
+    work: async (send, { trials: { valueAsNumber: trials } }) => {
+      const { warnings } = await send(routeOf(name), { change: "extend", trials });
+      return { text: `The sweep may run ${many(trials, "more trial")}.`, warnings };
+    },
+  });
+
+/** @param {string} name */
+const stop = (name) =>
+  ask({
+    title: `Stop ${name}?`,
+    body: html`<p>No further trial begins. Those that have begun end after their current step, and keep their weights.</p>`,
+    submit: "Stop sweep",
+    isFinal: true,
+    work: async (send) => {
+      await send(`${routeOf(name)}/stop`);
+      return { text: "The sweep stops." };
+    },
+  });
+
+/**
+ * @param {string} name
+ * @param {string} change
+ * @param {string} text Its outcome.
+ * @returns {import("./actions.js").Work}
+ */
+const changing = (name, change, text) => async (send) => ({
+  text,
+  warnings: (await send(routeOf(name), { change })).warnings,
+});
+
+/** @param {string} name */
+const cancel = (name) =>
+  ask({
+    title: `Cancel ${name}?`,
+    body: html`<p>All its trials end now, without a result; “Stop and keep” saves their weights.</p>`,
+    submit: "Cancel sweep",
+    isFinal: true,
+    work: changing(name, "cancel", "The sweep is cancelled."),
+  });
+
+/** @param {SweepReply} reply */
+export function sweepControls({ sweep, settings }) {
+  if (!settings || !may()) return false;
+  const { name, phase, status } = sweep;
+  const [isOpen, isPaused] = [["running", "paused"].includes(phase), phase === "paused"];
+  const pause = isPaused
+    ? changing(name, "resume", "The sweep continues.")
+    : changing(name, "pause", "The sweep is paused.");
+  // A grid has no further combination.
+  const canExtend = sweep.strategy !== "grid" && !["cancelled", "stopping", "stopped"].includes(status);
+  return html`<div class="actions" id="controls">
+    ${sweep.can_retry && html`<${ActionButton} id="retry" work=${changing(name, "retry", "The missing trials run again.")}>Retry missing trials<//>`}
+    ${canExtend && html`<button id="extend" onClick=${() => extend(name)}>Extend</button>`}
+    ${isOpen && html`<button id="settings" onClick=${() => editSettings(name, settings)}>Priority and concurrency</button>`}
+    ${isOpen && !sweep.stopping && html`<${ActionButton} id="pause" work=${pause}>${isPaused ? "Resume" : "Pause"}<//>`}
+    ${isOpen && html`<button id="stop" onClick=${() => stop(name)}>Stop and keep</button>`}
+    ${isOpen && html`<button id="cancel" class="danger" onClick=${() => cancel(name)}>Cancel sweep</button>`}</div>`;
 }

@@ -1,25 +1,29 @@
 // How far a sweep is: its trials by state, its status and its end.
-import { statusWord } from "./tables.js";
+import { capital, number } from "./format.js";
+import { statusWord } from "./job-names.js";
+import { classes, html } from "./render.js";
+import { visible } from "./text.js";
 import { ending } from "./times.js";
 
-const STATES = ["done", "running", "waiting", "pruned", "lost"];
-
-function count({ trial_counts }, state) {
-  const trials = trial_counts[state];
-  if (!trials) return html`<span class="muted">0</span>`;
-  return html`<span class="${state === "lost" && "warn"}">${number(trials)}</span>`;
-}
-
-/** Columns for `stackedTable`. */
-export const countColumns = STATES.map((state) => ({
+/** @type {import("./tables.js").Column<SweepLine>[]} */
+export const countColumns = ["done", "running", "waiting", "pruned", "lost"].map((state) => ({
   title: capital(state),
   classes: "n inline",
   label: state,
-  cell: (sweep) => count(sweep, state),
+  cell: ({ trial_counts: { [state]: trials = 0 } }) =>
+    html`<span class=${trials ? classes(state === "lost" && "warn") : "muted"}>${number(trials)}</span>`,
 }));
 
-/** Shows the content of a list of figures. */
+/** @param {SweepLine} sweep */
 export const progressFigures = (sweep) =>
-  html`${countColumns.map(({ title, cell }) => html`<div><dt>${title}</dt><dd>${cell(sweep)}</dd></div>`)}
+  html`<dl class="figures" id="progress">${countColumns.map(({ title, cell }) => html`<div><dt>${title}</dt><dd>${cell(sweep)}</dd></div>`)}
     <div><dt>Phase</dt><dd>${statusWord(sweep)}</dd></div>
-    <div><dt>${sweep.ended_ms ? "Ended" : "Expected end"}</dt><dd>${ending(sweep)}</dd></div>`;
+    <div><dt>${sweep.ended_ms ? "Ended" : "Expected end"}</dt><dd>${ending(sweep)}</dd></div></dl>`;
+
+/** @param {SweepLine} sweep */
+export const bestValues = ({ best_values }) =>
+  visible(
+    Object.entries(best_values)
+      .map((pair) => pair.join(" "))
+      .join(", "),
+  );

@@ -1,55 +1,102 @@
-// Tables that are made from columns, and lists that the coordinator sends in pages.
-
-const PAGE_ROWS = 50;
-const STATUS_COLOURS = { running: "good", stopping: "warn", stopped: "warn", failed: "bad", cancelled: "muted" };
-
-/** Shows the word for a sweep or a pipeline. */
-export const statusWord = ({ status }) => html`<span class="${STATUS_COLOURS[status]}">${status}</span>`;
+// Tables that are made from columns, and the pages of long lists. A row becomes a block on a narrow screen.
+import { number } from "./format.js";
+import { html } from "./render.js";
 
 /**
- * Shows one row for each item, which becomes a block on a narrow screen. A column has a `title`, a `cell` for an item,
- * and may have `classes` and a `label`.
+ * @template T
+ * @typedef {object} Column
+ * @property {string} title
+ * @property {(item: T) => Shown} cell
+ * @property {string} [classes]
+ * @property {string} [label] What a narrow screen says before the cell.
+ * @property {string} [hint]
  */
-export function stackedTable(kind, columns, items) {
-  const heading = ({ title, classes }) => html`<th role="columnheader" class="${classes}">${title}</th>`;
-  const row = (item) =>
-    columns.map(
-      ({ cell, classes, label }) =>
-        html`<td role="cell" class="${classes}" ${label && html`data-label="${label}"`}>${cell(item)}</td>`,
-    );
-  return html`<table role="table" class="stack ${kind}"><thead><tr role="row">${columns.map(heading)}</tr></thead>
-    <tbody>${items.map((item) => html`<tr role="row">${row(item)}</tr>`)}</tbody></table>`;
-}
 
 /**
- * Shows one row for each item, with the `attributes` of that item. A part has `columns`, and may have a `title` above
- * them. A column is as in `stackedTable`, and may have a `hint`. Those that are `false` are left out.
+ * @template T
+ * @typedef {object} Part
+ * @property {string | false} [title] Heading above the columns.
+ * @property {(Column<T> | false)[]} columns
+ */
+
+/**
+ * @template T
+ * @param {Column<T>[]} columns
+ */
+export const headings = (columns) =>
+  html`<tr role="row">${columns.map((it) => html`<th role="columnheader" class=${it.classes} title=${it.hint}>${it.title}</th>`)}</tr>`;
+
+/**
+ * @template T
+ * @param {Column<T>[]} columns
+ * @param {T} item
+ */
+export const cells = (columns, item) =>
+  columns.map((it) => html`<td role="cell" class=${it.classes} data-label=${it.label}>${it.cell(item)}</td>`);
+
+/**
+ * @template T
+ * @param {string} kind
+ * @param {Column<T>[]} columns
+ * @param {T[]} items
+ * @param {(item: T) => unknown} keyOf Tells the rows apart, so that each keeps its elements when it moves.
+ */
+export const stackedTable = (kind, columns, items, keyOf) =>
+  html`<table role="table" class="stack ${kind}"><thead>${headings(columns)}</thead>
+    <tbody>${items.map((item) => html`<tr role="row" key=${keyOf(item)}>${cells(columns, item)}</tr>`)}</tbody></table>`;
+
+/**
+ * @template T
+ * @param {string} label
+ * @param {Part<T>[]} allParts
+ * @param {T[]} items
+ * @param {(item: T, index: number) => object} attributes Those of a row, with its `key`.
  */
 export function partedTable(label, allParts, items, attributes) {
   const parts = allParts
-    .map((it) => ({ ...it, columns: it.columns.filter(Boolean) }))
+    .map(({ title, columns }) => ({ title, columns: columns.filter((it) => it !== false) }))
     .filter((it) => it.columns.length);
-  const columns = parts.flatMap((part) => part.columns);
-  const above = ({ title, columns: { length } }) =>
-    title ? html`<th colspan="${length}"><span>${title}</span></th>` : html`<td colspan="${length}"></td>`;
-  const heading = ({ title, classes, hint }) =>
-    html`<th class="${classes}" ${hint && html`title="${hint}"`}>${title}</th>`;
-  const row = (item) => columns.map(({ cell, classes }) => html`<td class="${classes}">${cell(item)}</td>`);
-  const body = items.map((item) => html`<tr ${attributes(item)}>${row(item)}</tr>`);
-  return scrollTable(label, columns.map(heading), body, parts.map(above));
+  const columns = parts.flatMap((part) =>
+    part.columns.map((it) => ({
+      label: [part.title, it.title].filter(Boolean).join(" "),
+      ...it,
+      classes: `inline ${it.classes ?? ""}`,
+    })),
+  );
+  const above = parts.map(({ title, columns: { length } }) =>
+    title
+      ? html`<th role="columnheader" colspan=${length}><span>${title}</span></th>`
+      : html`<td role="cell" colspan=${length}></td>`,
+  );
+  return html`<div class="scroll" tabindex="0" role="region" aria-label=${label}><table role="table" class="stack dense compared">
+    <thead>${parts.some((it) => it.title) && html`<tr role="row" class="parts">${above}</tr>`}${headings(columns)}</thead>
+    <tbody>${items.map((item, index) => html`<tr role="row" ...${attributes(item, index)}>${cells(columns, item)}</tr>`)}</tbody></table></div>`;
 }
 
-/** Starts the page of `sweeps` or `pipelines`. `table` shows a part of the list, and `hint` stands for an empty one. */
-export function startList(kind, table, hint) {
-  const after = query.get("after");
-  start(capital(kind), `/api/${kind}?${parameters({ limit: PAGE_ROWS, after })}`, ({ [kind]: items, total, next }) => {
-    const newest = after && html`<a class="button" href="/${kind}">Newest</a>`;
-    const older = next && html`<a class="button" href="/${kind}?${parameters({ after: next })}">Older ${kind}</a>`;
-    const links = html`<div class="actions pages">${newest}${older}<span class="muted">${number(items.length)} of ${number(total)}</span></div>`;
-    fill(
-      "#main",
-      html`<div class="head"><div><h1>${capital(kind)}</h1></div></div>
-        ${total ? table(items) : html`<p class="empty">${prose(hint)}</p>`}${(newest || older) && links}`,
-    );
-  });
+/**
+ * Shows a table without headings above its columns, whose rows do not move.
+ * @template T
+ * @param {string} label
+ * @param {(Column<T> | false)[]} columns
+ * @param {T[]} items
+ */
+export const scrollTable = (label, columns, items) => partedTable(label, [{ columns }], items, () => ({}));
+
+/**
+ * Shows the buttons for the pages of a list. `go` gets the offset of a page.
+ * @param {string} name
+ * @param {{ offset: number, limit: number, total: number, count?: number }} page
+ * @param {(offset: number) => void} go
+ */
+export function pager(name, { offset, limit, total, count = limit }, go) {
+  /** @type {(text: string, to: number, isThere: boolean) => Shown} */
+  const button = (text, to, isThere) =>
+    html`<button id="${name}-${text.toLowerCase()}" aria-disabled=${!isThere} onClick=${() => isThere && go(to)}>${text}</button>`;
+  const previous = button("Previous", Math.max(0, Math.min(offset, total) - limit), offset > 0);
+  const range = `${number(offset + 1)} to ${number(Math.min(total, offset + count))} of ${number(total)}`;
+  return (
+    (offset > 0 || total > count) &&
+    html`<p class="more actions">${previous}${button("Next", offset + count, offset + count < total)}
+      ${offset < total && html`<span class="muted">${range}</span>`}</p>`
+  );
 }
