@@ -96,8 +96,8 @@ async function testResults(tools, { good, evaluation }) {
   await Promise.all([page.waitForNavigation(), press("dialog .primary")]);
   await shows("#notice", /is version 1\./);
   check("a result is registered", fleetune(["model", "show", "from-page"]).versions.length === 1);
+  check("its page has the warnings about it", (await text("#warnings")).includes(expected.split("|")[0]));
   for (const [where, row] of [
-    ["/models/from-page", "#versions"],
     ["/results", `[data-id="${warned.id}"]`],
     [`/compare?jobs=${warned.id},${good}`, `#jobs [data-id="${warned.id}"]`],
   ]) {
@@ -114,6 +114,22 @@ async function testResults(tools, { good, evaluation }) {
   const unjudged = (reply) => Object.assign(reply.analysis, { metrics: [] });
   await withPatched(page, /\/analysis/, unjudged, () => visit(`/jobs/${good}?verdict=wrong`, "#unjudged"));
   check("rows without verdicts are all listed", (await text("#row-count")) === "40 rows");
+}
+
+/** Evaluates a checkpoint of a job, and lets the job train on. */
+async function testEarlyScore(tools, { good, data }) {
+  const { page, fleetune, check, wait } = tools;
+  const { visit } = userOf(page, tools);
+  const keys = ["max_steps=100000", "save_steps=5", "load_best_model_at_end=false"].flatMap((it) => ["--set", it]);
+  const id = String(fleetune(["job", "clone", String(good), ...keys]).id);
+  const checkpoint = () => fleetune(["job", "show", id]).checkpoint_step;
+  await wait("a checkpoint", checkpoint);
+  fleetune(["eval", `${id}@latest`, "--fleet", "--data", data, "--max-new-tokens", "2", "--wait"]);
+  const tested = checkpoint();
+  await wait("a later checkpoint", () => checkpoint() > tested);
+  fleetune(["job", "stop", id, "--keep", "latest", "--wait"]);
+  await visit(`/jobs/${id}`, "#origin a");
+  check("the score of a checkpoint is not that of the result", (await page.$(".tested")) === null);
 }
 
 async function testPipeline(tools) {
@@ -148,6 +164,33 @@ async function testDoubleClick(tools, job) {
   check("several clicks submit one job", count() === before + 1);
 }
 
+/** Loses the reply to an extension, and sends it again from a new dialog. */
+async function testLostReply(tools, sweep) {
+  const { page, fleetune, check, wait } = tools;
+  const { shows, visit, press } = userOf(page, tools);
+  const allowed = () => fleetune(["sweep", "show", sweep]).trials_max;
+  const before = allowed();
+  await visit(`/sweeps/${sweep}`, "#extend");
+  await page.evaluate(() => {
+    const fetchReal = window.fetch;
+    window.fetch = async (path, options) => {
+      const reply = await fetchReal(path, options);
+      if (options.method === "POST" && !window.isMended) throw new TypeError("lost");
+      return reply;
+    };
+  });
+  await press("#extend");
+  await press("dialog .primary");
+  await wait("the extension", () => allowed() > before);
+  await press('dialog [value="no"]');
+  await shows("#notice", /^Abandoned/);
+  await page.evaluate("window.isMended = true");
+  await press("#extend");
+  await press("dialog .primary");
+  await shows("#notice", /4 more trials/);
+  check("another try after a lost reply is the same change", allowed() === before + 4, `${before}, ${allowed()}`);
+}
+
 async function testRevocation(tools, sweep) {
   const { second, fleetune, check, wait, expectErrors } = tools;
   const { visit } = userOf(second, tools);
@@ -170,8 +213,10 @@ async function test(tools, { study, done, sweep }) {
   await testLists(tools);
   await testSweep(tools);
   await testResults(tools, study);
+  await testEarlyScore(tools, study);
   await testPipeline(tools);
   await testDoubleClick(tools, done);
+  await testLostReply(tools, sweep);
   await testRevocation(tools, sweep);
 }
 

@@ -6,7 +6,13 @@ use fleetune_shared::view_query::{
 use fleetune_shared::{JobId, JobRef};
 
 use crate::serving::{self, Reader};
-use crate::state::{Phase, State, Sweep};
+use crate::state::{Job, Phase, State, Sweep};
+
+/// Counts the evaluations of some jobs that have ended.
+pub fn ended_evaluations(state: &State, jobs: impl Iterator<Item = JobId>) -> usize {
+    let evaluations = jobs.flat_map(|job| state.lists().evaluations_of(job));
+    evaluations.filter(|id| state.job(*id).is_some_and(Job::is_final)).count()
+}
 
 /// Returns the names on one page of a list, newest first: at most `page_max`.
 #[must_use]

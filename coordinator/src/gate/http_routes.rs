@@ -124,7 +124,7 @@ The query takes these keys:
 The reply has `job`, `scores`, `curves`, `log`, `samples`, `weights`, `explanation`, `evaluates`,
 `evaluated_by` and `written_recipe_json`.
 `job` has `pipeline` and `agents`, as in the list of jobs.
-`tests` has the main score of each of its evaluations, with `job`, `data`, `name`, `value` and `mark`.
+`tests` has the main score of each evaluation of its last weights, with `job`, `data`, `name`, `value` and `mark`.
 `sweep_in_command` is the name that means its sweep in a command.
 
 In `curves`, each metric has a list of `[step, value]`.
@@ -235,7 +235,9 @@ With `limit`, it is one page of sweeps that have `trials_begun` in place of thei
 The reply has `sweep`, `ranked`, `jobs`, `curves`, `idle_keys` and `warnings`.
 If `comparable` is `false`, the sweep has no winner, and `ranked` has the trials in the order in which they began.
 Each trial of `sweep` also has `status`, its word in tables.
-For its owner and admins, `settings` has `priority` and `max_concurrent`.",
+For its owner and admins, `settings` has `priority`, `max_concurrent` and `least_extension`.
+That is the fewest trials by which the sweep can be extended now, or `null`.
+`tests_ended` counts the ended evaluations of the trials that you may read.",
         },
         RouteRow {
             heading: "List pipelines",
@@ -423,7 +425,6 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
     [the `tests` of its gate](json.md#a-promotion). `evidence` has a line of text for each test.
 - `can_change`: whether the model is yours, or you are an admin.
 - `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
-- `result_warnings`: as in a comparison, for the jobs of the versions.
 - `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.
 
 A test has `job`, `data`, `rows`, `settings`, `scores`, `base_scores`, `mark` and `kept`.

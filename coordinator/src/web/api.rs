@@ -9,9 +9,11 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
 use fleetune_estimate::eval_job::MeasuredWeights;
+use fleetune_scheduler::compare::measures_last_weights;
 use fleetune_scheduler::ends::live::live_end_ms;
-use fleetune_scheduler::groups::pipeline_of;
+use fleetune_scheduler::groups::{ended_evaluations, pipeline_of};
 use fleetune_scheduler::state::workers::agents_of_workers;
+use fleetune_scheduler::sweep::extension::least_extension;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::ending::Status;
@@ -186,10 +188,12 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     })
 }
 
-/// Returns the scores of the evaluations of a job that the visitor may read.
+/// Returns the test scores that a job has in a comparison, of the evaluations that the visitor may read.
 fn test_scores(views: &Views<'_>, id: JobId) -> Vec<Value> {
-    let evaluations = views.unchecked_job(id).into_iter().flat_map(|job| job.evaluations);
-    let jobs = views.summaries(&evaluations.filter(|id| views.can_read(*id)).collect());
+    let Some(job) = views.unchecked_job(id) else { return Vec::new() };
+    let evaluations = job.evaluations.iter().filter_map(|id| views.unchecked_job(*id));
+    let counted = evaluations.filter(|it| measures_last_weights(it, &job));
+    let jobs = views.summaries(&counted.map(|it| it.id).collect());
     let test = |job: &JobSummary| {
         let data = Evaluated::of(&views.job_spec(job.id).ok()?)?.data;
         let (name, value) = *MainScore::sorted(job.main_score.as_ref(), &job.results).first()?;
@@ -470,7 +474,10 @@ fn sweep_settings(views: &Views<'_>, name: &str) -> Option<Value> {
     let sweep = views.state().sweep(name).filter(|it| views.caller.owns(&it.spec.user))?;
     let recipe = &sweep.spec.recipe;
     let max_concurrent = recipe.sweep.as_ref().and_then(|it| it.max_concurrent);
-    Some(json!({"priority": recipe.priority, "max_concurrent": max_concurrent}))
+    let least = least_extension(views.state(), sweep, views.coordinator.clock.now_ms());
+    Some(json!({
+        "priority": recipe.priority, "max_concurrent": max_concurrent, "least_extension": least,
+    }))
 }
 
 pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
@@ -485,6 +492,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
             (job.id.to_string(), steps.iter().filter_map(value).collect::<Vec<_>>())
         };
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
+        let tests_ended = ended_evaluations(views.state(), readable.clone().map(|job| job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
         let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.status)));
@@ -499,7 +507,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         Ok(json!({
             "sweep": shown, "ranked": ranked, "jobs": jobs, "curves": curves,
             "comparable": sweep.is_comparable(), "idle_keys": idle, "warnings": warnings,
-            "settings": sweep_settings(views, &sweep.name),
+            "settings": sweep_settings(views, &sweep.name), "tests_ended": tests_ended,
             "now_ms": views.coordinator.clock.now_ms(),
         }))
     };

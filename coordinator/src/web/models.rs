@@ -135,10 +135,7 @@ pub(super) async fn list(visit: Visit, Query(query): Query<ListQuery>) -> JsonRe
 
 pub(super) async fn model(visit: Visit, Path(name): Path<String>) -> JsonReply {
     let view = registry::model(&visit.coordinator, &visit.caller, model_name(&name)?).await?;
-    let jobs = Vec::from_iter(view.versions.iter().filter_map(|it| it.origin.job));
-    let mut model = model_json(&visit, &view);
-    model["result_warnings"] = json!(visit.read(|views| views.result_warnings(jobs)).await?);
-    Ok(Json(model))
+    Ok(Json(model_json(&visit, &view)))
 }
 
 pub(super) async fn set_alias(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {

@@ -152,11 +152,12 @@ pub(super) fn evaluation_on<'a>(
     scoring(run).filter(|job| names[&job.evaluation.column_hashes()] == data).last()
 }
 
-/// Iterates over the evaluations of the weights that an ended job has left: its result, or else its
+/// Returns whether an evaluation has read the weights that an ended job has left: its result, or else its
 /// last checkpoint.
-fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
-    let (job, weights) = (&run.job, run.job.weights(None));
-    let has_read_weights = move |evaluation: &JobView| match &weights {
+#[must_use]
+pub fn measures_last_weights(evaluation: &JobView, job: &JobView) -> bool {
+    match job.weights(None) {
+        _ if !job.phase.is_final() => false,
         Some(weights) => {
             let mut files =
                 weights.files.iter().filter(|it| it.name.as_str().ends_with(".safetensors"));
@@ -167,10 +168,13 @@ fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
             let is_complete = job.ending() == Some(Ending::Complete);
             is_complete && job.ended_ms.is_none_or(|ended| ended <= evaluation.submitted_ms)
         }
-    };
-    run.evaluations.iter().filter(move |it| {
-        job.phase.is_final() && it.scores().next().is_some() && has_read_weights(&it.job)
-    })
+    }
+}
+
+/// Iterates over the evaluations whose scores count for a run.
+fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
+    let scored = run.evaluations.iter().filter(|it| it.scores().next().is_some());
+    scored.filter(|it| measures_last_weights(&it.job, &run.job))
 }
 
 /// Returns the names of the rows that the evaluations of `runs` have measured.

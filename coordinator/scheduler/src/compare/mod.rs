@@ -35,7 +35,7 @@ pub use self::csv::{csv_table, to_csv};
 pub use comparable::name_jobs;
 pub use contest::{Contender, Contest};
 pub(crate) use metrics::cost;
-pub use metrics::usual_goal;
+pub use metrics::{measures_last_weights, usual_goal};
 pub use order::UnknownColumn;
 pub use report::{
     Comparison, Contestant, Measurement, Metric, MetricSource, Row, SeedGroup, Spread,

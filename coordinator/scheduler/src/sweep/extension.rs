@@ -31,6 +31,13 @@ pub fn check_extension(
     })
 }
 
+/// Returns the fewest trials by which a sweep can be extended now, if any.
+#[must_use]
+pub fn least_extension(state: &State, sweep: &Sweep, now_ms: u64) -> Option<u64> {
+    let trials = open_search(state, sweep, now_ms).ok()?.seeds.group_size();
+    check(state, sweep, trials, now_ms).is_ok().then_some(trials)
+}
+
 /// Returns the search of a sweep, unless it can begin no further trial.
 fn open_search(state: &State, sweep: &Sweep, now_ms: u64) -> Result<Search, String> {
     if state.is_stopped_sweep(&sweep.spec.name) {

@@ -21,6 +21,12 @@ import { prose } from "./text.js";
 const ABANDONED = "Abandoned. A request that had already reached the coordinator still takes effect.";
 const CARRIED = "outcome";
 
+/**
+ * A request keeps its ID until its outcome is known, so that another try is the same change, also in a new dialog.
+ * @type {Map<string, string>}
+ */
+const ids = new Map();
+
 const notice = new Store(/** @type {Outcome | null} */ (null));
 
 /** @param {Outcome} outcome */
@@ -28,9 +34,10 @@ function report(outcome) {
   if (!outcome.next) return notice.set(outcome);
   try {
     sessionStorage.setItem(CARRIED, JSON.stringify({ ...outcome, next: undefined }));
-  } finally {
-    location.href = outcome.next;
+  } catch {
+    // The browser forbids storage.
   }
+  location.href = outcome.next;
 }
 
 /** Returns the outcome that the previous page has left. */
@@ -68,8 +75,6 @@ function useRecovery(forget) {
 export function useAction(showFailure = (outcome) => notice.set(outcome)) {
   const [isBusy, setBusy] = useState(false);
   const underWay = useRef(/** @type {AbortController | null} */ (null));
-  // A request keeps its ID until its outcome is known, so that another try is the same change.
-  const ids = useRef(/** @type {Map<string, string>} */ (new Map())).current;
   const end = () => {
     underWay.current = null;
     setBusy(false);
@@ -82,15 +87,19 @@ export function useAction(showFailure = (outcome) => notice.set(outcome)) {
     setBusy(true);
     showFailure(null);
     /** @type {Send} */
-    const send = (path, body = {}) => {
+    const send = async (path, body = {}) => {
       const request = JSON.stringify([path, body]);
       const id = ids.get(request) ?? newRequestId();
       ids.set(request, id);
-      return post(path, body, { id, signal });
+      const reply = await post(path, body, { id, signal }).catch((error) => {
+        if (!asError(error).isOutage) ids.delete(request);
+        throw error;
+      });
+      ids.delete(request);
+      return reply;
     };
     try {
       const outcome = await work(send);
-      ids.clear();
       report(outcome);
       // It stays under way until the next page has come.
       if (outcome.next) return false;
@@ -99,7 +108,6 @@ export function useAction(showFailure = (outcome) => notice.set(outcome)) {
       return true;
     } catch (error) {
       if (signal.aborted) return false;
-      if (!asError(error).isOutage) ids.clear();
       showFailure(failure(error));
       end();
       reloadViews();

@@ -128,9 +128,9 @@ function sampleSection({ samples }) {
 function Log({ reply: { log, log_lines: count } }) {
   const box = useRef(/** @type {Element | null} */ (null));
   const { current } = box;
-  const isAtEnd = current !== null && current.scrollHeight - current.scrollTop - current.clientHeight < 4;
+  const isAtEnd = current === null || current.scrollHeight - current.scrollTop - current.clientHeight < 4;
   useLayoutEffect(() => {
-    if (isAtEnd) current.scrollTop = current.scrollHeight;
+    if (isAtEnd) box.current?.scrollTo(0, box.current.scrollHeight);
   }, [count]);
   const lines = log.map(
     ({ at_ms, text }, index) =>

@@ -9,6 +9,7 @@ const BEAT_MS = 1000;
 /** Silence after which the page reports an outage. */
 const SILENCE_MAX_MS = 3000;
 const BEAT_TIMEOUT_MS = 10e3;
+const LOAD_TIMEOUT_MS = 60e3;
 /** Age at which any view is loaded again, for its times and forecasts. */
 const AGE_MAX_MS = 30e3;
 /** A view rests for so many times as long as it took to load, which spares the coordinator. */
@@ -77,7 +78,8 @@ export async function watchFleet() {
  * @template T
  * @typedef {object} Following
  * @property {(data: T) => boolean} [isMoving] Whether the reply changes without a revision.
- * @property {boolean} [isFixed] Whether the reply never changes.
+ * @property {boolean} [isFixed] Whether the reply changes only with the path and the `stamp`.
+ * @property {string} [stamp]
  * @property {(path: string, options: RequestInit) => Promise<T>} [load]
  */
 
@@ -93,7 +95,7 @@ async function follow(path, { isMoving, isFixed, load = read }, show, signal) {
     const loaded = { revision, ownChanges, begun: Date.now() };
     let isDue = false;
     try {
-      const data = await load(path, { signal });
+      const data = await load(path, { signal: AbortSignal.any([signal, AbortSignal.timeout(LOAD_TIMEOUT_MS)]) });
       if (signal.aborted) return;
       show(() => ({ data }));
       if (isFixed) return;
@@ -128,6 +130,6 @@ export function useLive(path, following = {}) {
     const leaving = new AbortController();
     follow(path, following, show, leaving.signal);
     return () => leaving.abort();
-  }, [path]);
+  }, [path, following.stamp]);
   return path === null ? {} : live;
 }

@@ -1,7 +1,6 @@
 // One registered model: its aliases, its versions with their scores, and how to use it.
 import { pathName, remember, wholeNumber } from "./address.js";
 import { loss, many, size } from "./format.js";
-import { resultWarnings } from "./job-names.js";
 import { useLive } from "./live.js";
 import { aliasList } from "./model-aliases.js";
 import { html } from "./render.js";
@@ -56,7 +55,7 @@ const versionColumns = (model) => [
     title: "From",
     label: "from",
     cell: (it) =>
-      html`${jobOrText(model, it.job, it.from)}<div class="muted small">${it.kind}, ${size(it.bytes)}</div>${resultWarnings(model.result_warnings[it.job ?? 0])}`,
+      html`${jobOrText(model, it.job, it.from)}<div class="muted small">${it.kind}, ${size(it.bytes)}</div>`,
   },
   { title: "Base", label: "base", cell: (it) => orDash(it.base) },
   {

@@ -324,6 +324,7 @@ interface Sweep extends SweepLine {
 interface SweepSettings {
   priority: number | null;
   max_concurrent: number | null;
+  least_extension: number | null;
 }
 interface SweepReply {
   sweep: Sweep;
@@ -333,6 +334,7 @@ interface SweepReply {
   curves: Curves;
   warnings: string[];
   settings: SweepSettings | null;
+  tests_ended: number;
 }
 
 interface Score {
@@ -537,5 +539,4 @@ interface Model {
   history: AliasMove[];
   readable_jobs: number[];
   warnings: string[];
-  result_warnings: ResultWarnings;
 }

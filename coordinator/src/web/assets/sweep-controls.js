@@ -22,6 +22,7 @@ const SETTINGS = [
     request: (trials) => ({ change: "concurrency", trials }),
   },
 ];
+const USUAL_TRIALS = 4;
 const WHOLE_MAX = 2 ** 31 - 1;
 
 /** @param {string} name */
@@ -45,16 +46,21 @@ const editSettings = (name, settings) =>
       const warnings = [];
       for (const { key, request } of SETTINGS.filter(({ key }) => fields[key].value !== fields[key].defaultValue)) {
         warnings.push(...(await send(routeOf(name), request(fields[key].valueAsNumber))).warnings);
+        // It is saved, also if the next request fails.
+        fields[key].defaultValue = fields[key].value;
       }
       return { text: "The scheduling is saved.", warnings };
     },
   });
 
-/** @param {string} name */
-const extend = (name) =>
+/**
+ * @param {string} name
+ * @param {number} least The number of seeds that one configuration has.
+ */
+const extend = (name, least) =>
   ask({
     title: `Extend ${name}`,
-    body: html`<label>Further trials<input type="number" name="trials" defaultValue="4" min="1" max=${WHOLE_MAX} required /></label>`,
+    body: html`<label>Further trials<input type="number" name="trials" defaultValue=${least * Math.ceil(USUAL_TRIALS / least)} min=${least} step=${least} max=${WHOLE_MAX} required /></label>`,
     submit: "Extend",
     work: async (send, { trials: { valueAsNumber: trials } }) => {
       const { warnings } = await send(routeOf(name), { change: "extend", trials });
@@ -99,16 +105,15 @@ const cancel = (name) =>
 /** @param {SweepReply} reply */
 export function sweepControls({ sweep, settings }) {
   if (!settings || !may()) return false;
-  const { name, phase, status } = sweep;
+  const { name, phase } = sweep;
   const [isOpen, isPaused] = [["running", "paused"].includes(phase), phase === "paused"];
   const pause = isPaused
     ? changing(name, "resume", "The sweep continues.")
     : changing(name, "pause", "The sweep is paused.");
-  // A grid has no further combination.
-  const canExtend = sweep.strategy !== "grid" && !["cancelled", "stopping", "stopped"].includes(status);
+  const least = settings.least_extension;
   return html`<div class="actions" id="controls">
     ${sweep.can_retry && html`<${ActionButton} id="retry" work=${changing(name, "retry", "The missing trials run again.")}>Retry missing trials<//>`}
-    ${canExtend && html`<button id="extend" onClick=${() => extend(name)}>Extend</button>`}
+    ${least && html`<button id="extend" onClick=${() => extend(name, least)}>Extend</button>`}
     ${isOpen && html`<button id="settings" onClick=${() => editSettings(name, settings)}>Priority and concurrency</button>`}
     ${isOpen && !sweep.stopping && html`<${ActionButton} id="pause" work=${pause}>${isPaused ? "Resume" : "Pause"}<//>`}
     ${isOpen && html`<button id="stop" onClick=${() => stop(name)}>Stop and keep</button>`}

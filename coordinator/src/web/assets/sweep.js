@@ -5,13 +5,13 @@ import { isLog, zoomedValues } from "./chart-view.js";
 import { BAND_NOTE, COLOURS, chartsOf, markOnHover } from "./charts.js";
 import { choiceBox, useChoice } from "./choice.js";
 import { HOUR, loss, number, percent, withoutEval } from "./format.js";
-import { isOnGpu } from "./job-names.js";
+import { hasEnded, isOnGpu } from "./job-names.js";
 import { useLive } from "./live.js";
 import { meter } from "./memory.js";
 import { axisOf, ParallelChart } from "./parallel.js";
 import { html } from "./render.js";
 import { meanCurve } from "./scales.js";
-import { mount, page, part, remark, section, useTitle } from "./shell.js";
+import { mount, page, remark, section, useTitle } from "./shell.js";
 import { spread, testScores } from "./study.js";
 import { sweepControls } from "./sweep-controls.js";
 import { bestValues, progressFigures } from "./sweep-progress.js";
@@ -196,12 +196,17 @@ function summary({ sweep, comparable }) {
 }
 
 /**
- * The sweep stays useful if its comparison fails.
- * @param {{ jobs: JobLine[] }} props
+ * A comparison reads the files of all evaluations, so it is loaded only when a trial or an evaluation has ended. The
+ * sweep stays useful if it fails.
+ * @param {SweepReply} props
  */
-function TestScores({ jobs }) {
-  const canCompare = jobs.every((job) => !job.private) && jobs.some((job) => job.phase === "succeeded");
-  return part(useLive(canCompare ? `/api/compare?sweep=${pathName}` : null), testScores);
+function TestScores({ jobs, tests_ended }) {
+  const canCompare = tests_ended > 0 && jobs.every((job) => !job.private);
+  const stamp = `${tests_ended} ${jobs.filter(hasEnded).length}`;
+  /** @type {import("./live.js").Live<CompareReply>} */
+  const { data, error } = useLive(canCompare ? `/api/compare?sweep=${pathName}` : null, { isFixed: true, stamp });
+  const failure = error && error.status !== 0 && warningLines([`The test scores cannot be shown: ${error.message}`]);
+  return html`${failure}${data && testScores(data)}`;
 }
 
 /** @param {{ reply: SweepReply }} props */
@@ -213,7 +218,7 @@ function SweepView({ reply }) {
   );
   return html`<div class="head"><div><h1>${sweep.name}${sweep.best !== null && `: best ${sweep.metric} ${loss(sweep.best_value)}`}</h1>
       <p class="muted">${summary(reply)}</p>${warningLines([...(sweep.note ? [sweep.note] : []), ...warnings])}</div>${sweepControls(reply)}</div>
-    ${progressFigures(sweep)}<${TestScores} jobs=${jobs} />
+    ${progressFigures(sweep)}<${TestScores} ...${reply} />
     <div class="side trials">${section("trials", "Trials", trialTable(reply), choice)}<div>${chartSections(reply)}${importanceSection(sweep)}</div></div>`;
 }
 
