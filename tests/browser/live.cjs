@@ -83,7 +83,7 @@ async function testResults(tools, { good, evaluation }) {
   const { text, shows, visit, press } = userOf(page, tools);
   await visit(`/jobs/${good}`, ".tested");
   const figures = await text("#figures");
-  const hasBoth = figures.includes(`job ${evaluation}`) && figures.includes("at the start");
+  const hasBoth = figures.includes(`job ${evaluation}`) && figures.includes("began at");
   check("a training has its test score and its starting loss", hasBoth, figures);
 
   const warned = fleetune(["job", "list", "--all"]).find(

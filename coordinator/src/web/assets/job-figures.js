@@ -166,15 +166,22 @@ function stepFigure({ job, curves }) {
   return figure(title, number(step), notes.filter(Boolean).join("; "));
 }
 
+/** @param {Point[]} points */
+function lossFigure(points) {
+  const [first, last] = [points[0], points[points.length - 1]];
+  const start = first === last ? "" : `; began at ${loss(first[1])}`;
+  return figure("Training loss", loss(last[1]), `at step ${number(last[0])}${start}`);
+}
+
 /** @param {JobReply} reply */
 export function figures(reply) {
   const { job, curves } = reply;
   const [peak, estimate, gpus] = [job.summary?.memory_bytes_peak, sum(job.estimate), job.agents?.length ?? 0];
-  const [lastLoss, lastRate] = [curves.loss?.at(-1), curves.tokens_per_second?.at(-1)];
+  const lastRate = curves.tokens_per_second?.at(-1);
   return html`<dl class="figures" id="figures">${scoreFigures(reply)}${testFigures(reply)}${toolFigure(reply)}${timeFigure(reply)}
     ${gpus > 0 && figure("GPUs", gpus, gpusNote(reply), "gpus")}
     ${kindOf(job).makesRows && job.summary && figure("Rows written", number(job.summary.rows))}${stepFigure(reply)}
-    ${lastLoss && kindOf(job).trains && !hasRewards(job) && figure("Training loss", loss(lastLoss[1]), `at step ${number(lastLoss[0])}`)}
+    ${curves.loss && kindOf(job).trains && !hasRewards(job) && lossFigure(curves.loss)}
     ${lastRate && figure("Tokens/s", number(job.summary?.tokens_per_second || lastRate[1]), job.agent && gpus < 2 && `on ${placement(job)}`)}
     ${figure(peak ? "Measured peak" : "Memory", size(peak || estimate), `${peak ? `${size(estimate)} ` : ""}${estimatedFor(job.device)}`)}
     ${job.gpu_ms > 0 && figure("GPU-hours", number(job.gpu_ms / HOUR, 3), job.device === "cpu" && "on a CPU")}</dl>`;
