@@ -164,14 +164,9 @@ async function testDoubleClick(tools, job) {
   check("several clicks submit one job", count() === before + 1);
 }
 
-/** Loses the reply to an extension, and sends it again from a new dialog. */
-async function testLostReply(tools, sweep) {
-  const { page, fleetune, check, wait } = tools;
-  const { shows, visit, press } = userOf(page, tools);
-  const allowed = () => fleetune(["sweep", "show", sweep]).trials_max;
-  const before = allowed();
-  await visit(`/sweeps/${sweep}`, "#extend");
-  await page.evaluate(() => {
+/** Loses the replies to the changes of a page, until it has `window.isMended`. */
+const loseReplies = (page) =>
+  page.evaluate(() => {
     const fetchReal = window.fetch;
     window.fetch = async (path, options) => {
       const reply = await fetchReal(path, options);
@@ -179,6 +174,15 @@ async function testLostReply(tools, sweep) {
       return reply;
     };
   });
+
+/** Loses the reply to an extension, and sends it again from a new dialog. */
+async function testLostReply(tools, sweep) {
+  const { page, fleetune, check, wait } = tools;
+  const { shows, visit, press } = userOf(page, tools);
+  const allowed = () => fleetune(["sweep", "show", sweep]).trials_max;
+  const before = allowed();
+  await visit(`/sweeps/${sweep}`, "#extend");
+  await loseReplies(page);
   await press("#extend");
   await press("dialog .primary");
   await wait("the extension", () => allowed() > before);
@@ -189,6 +193,27 @@ async function testLostReply(tools, sweep) {
   await press("dialog .primary");
   await shows("#notice", /4 more trials/);
   check("another try after a lost reply is the same change", allowed() === before + 4, `${before}, ${allowed()}`);
+}
+
+/** Loses the reply to a pause. The command line resumes the sweep, and the page pauses it again. */
+async function testPauseAfterLostReply(tools) {
+  const { page, fleetune, recipe, check, wait } = tools;
+  const { shows, visit, press } = userOf(page, tools);
+  const { sweep } = fleetune(["sweep", recipe("paused", { ...WAITING, sweep: { parameters: { r: [4, 8] } } })]);
+  const phase = () => fleetune(["sweep", "show", sweep]).phase;
+  await visit(`/sweeps/${sweep}`, "#pause");
+  await loseReplies(page);
+  await press("#pause");
+  await wait("the pause", () => phase() === "paused");
+  await press("#pause-abandon");
+  await page.evaluate("window.isMended = true");
+  await shows("#pause", /^Resume$/);
+  fleetune(["sweep", "resume", sweep]);
+  await shows("#pause", /^Pause$/);
+  await press("#pause");
+  await shows("#notice", /^The sweep is paused/);
+  check("a pause after a lost reply and a resumption pauses", phase() === "paused");
+  fleetune(["sweep", "cancel", sweep]);
 }
 
 async function testRevocation(tools, sweep) {
@@ -217,6 +242,7 @@ async function test(tools, { study, done, sweep }) {
   await testPipeline(tools);
   await testDoubleClick(tools, done);
   await testLostReply(tools, sweep);
+  await testPauseAfterLostReply(tools);
   await testRevocation(tools, sweep);
 }
 

@@ -110,7 +110,8 @@ The query takes these keys:
 - `find`: words in the number, name, user, agent, GPU, sweep, pipeline, tags, note or `--set` values.
 - `sort`: `id`, `name`, `phase`, `user`, `agent`, `steps`, `ended_ms` or an `eval_*` metric, after
     `-` for descending order. Jobs without the value come last. The default is `-id`.
-- `scores`: `validation` or `test`, to sort by the metric of only the trainings or only the evaluations.
+- `scores`: a metric sorts trainings and evaluations apart, and `test` puts the evaluations first.
+    The default is `validation`.
 - `limit`, `offset`: how many jobs to return, and how many to skip.
 - `after`: only older jobs. Give it the `next` of the previous page.
 

@@ -29,8 +29,9 @@ pub(super) struct JobsQuery {
     phase: Option<JobPhase>,
     /// Word of a job in tables, such as `stopped`.
     status: Option<String>,
-    /// Jobs whose metric counts for `sort`; without it, all.
-    scores: Option<Scores>,
+    /// Jobs that come first if `sort` is a metric.
+    #[serde(default)]
+    scores: Scores,
     limit: Option<u32>,
     /// Tags, separated by commas.
     #[serde(default)]
@@ -45,9 +46,10 @@ pub(super) struct JobsQuery {
     offset: usize,
 }
 
-#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[derive(Clone, Copy, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "snake_case")]
 enum Scores {
+    #[default]
     Validation,
     Test,
 }
@@ -77,17 +79,32 @@ const FIELDS: [(&str, Field); 7] = [
     ("ended_ms", |job| Some(Key::Number(job.ended_ms? as f64))),
 ];
 
+/// Parts of a sorted list, in their order for both directions. A test loss is not comparable with a
+/// validation loss, although both are called `eval_loss`.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+enum Group {
+    First,
+    OtherScores,
+    WithoutValue,
+}
+
+/// What decides a job's place in a list.
+struct Place {
+    group: Group,
+    key: Option<Key>,
+}
+
 /// Order of a list.
 struct Order<'a> {
     name: &'a str,
     /// `None` for a metric.
     field: Option<Field>,
-    scores: Option<Scores>,
+    first: Scores,
     is_descending: bool,
 }
 
 impl<'a> Order<'a> {
-    fn parse(text: &'a str, scores: Option<Scores>) -> Result<Self, Error> {
+    fn parse(text: &'a str, first: Scores) -> Result<Self, Error> {
         let text = if text.is_empty() { "-id" } else { text };
         let name = text.strip_prefix('-').unwrap_or(text);
         let field = FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field);
@@ -97,21 +114,25 @@ impl<'a> Order<'a> {
                 "`sort` is `{text}`, expected {fields} or a metric such as eval_loss"
             )));
         }
-        Ok(Self { name, field, scores, is_descending: name != text })
+        Ok(Self { name, field, first, is_descending: name != text })
     }
 
-    fn key(&self, views: &Views<'_>, job: &JobSummary) -> Option<Key> {
-        match self.field {
+    fn place(&self, views: &Views<'_>, job: &JobSummary) -> Place {
+        let key = match self.field {
             Some(field) => field(job),
-            None if self.scores.is_some_and(|it| it != Scores::of(job)) => None,
             None => views.held_out(job).remove(self.name).map(Key::Number),
-        }
+        };
+        let group = match key {
+            None => Group::WithoutValue,
+            Some(_) if self.field.is_none() && Scores::of(job) != self.first => Group::OtherScores,
+            Some(_) => Group::First,
+        };
+        Place { group, key }
     }
 
-    /// Puts jobs without a value last in both directions.
-    fn compare(&self, a: Option<&Key>, b: Option<&Key>) -> Ordering {
-        let order = if self.is_descending { b.partial_cmp(&a) } else { a.partial_cmp(&b) };
-        a.is_none().cmp(&b.is_none()).then(order.unwrap_or(Ordering::Equal))
+    fn compare(&self, a: &Place, b: &Place) -> Ordering {
+        let (first, second) = if self.is_descending { (b, a) } else { (a, b) };
+        a.group.cmp(&b.group).then(first.key.partial_cmp(&second.key).unwrap_or(Ordering::Equal))
     }
 }
 
@@ -154,12 +175,12 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
         let matching = jobs.iter().filter(|job| words.is_empty() || has_words(views, job, &words));
         let matching =
             matching.filter(|job| query.status.as_ref().is_none_or(|it| *it == job.status.word));
-        found.extend(matching.map(|job| (order.key(views, job), job.id)));
+        found.extend(matching.map(|job| (order.place(views, job), job.id)));
         let Some(last) = next else { break };
         filter.after = Some(last);
     }
     // Jobs with equal values stay newest first.
-    found.sort_by(|a, b| order.compare(a.0.as_ref(), b.0.as_ref()));
+    found.sort_by(|a, b| order.compare(&a.0, &b.0));
     let limit = query.limit.unwrap_or(FOUND_MAX).min(FOUND_MAX) as usize;
     let shown = found.iter().skip(query.offset).take(limit);
     let places: BTreeMap<JobId, usize> = shown.map(|(_, id)| *id).zip(0..).collect();

@@ -165,9 +165,14 @@ pub(crate) async fn add_security_headers(request: Request, next: Next) -> Respon
 
 /// Reads the JSON of a request. A wrong value is named without its position, which no user of a form knows.
 fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
-    let value = serde_json::from_slice(body)
-        .map_err(|why| Error::Invalid(format!("the body is not valid JSON: {why}")))?;
-    serde_json::from_value(value).map_err(|why| Error::Invalid(why.to_string()))
+    serde_json::from_slice(body).map_err(|why| {
+        let position = format!(" at line {} column {}", why.line(), why.column());
+        Error::Invalid(if why.is_data() {
+            why.to_string().trim_end_matches(&position).to_owned()
+        } else {
+            format!("the body is not valid JSON: {why}")
+        })
+    })
 }
 
 /// Error of a request.
@@ -199,4 +204,23 @@ pub(crate) fn error_response(status: Status) -> Response {
     };
     let body = serde_json::json!({"error": {"message": status.message()}});
     (code, Extension(status), Json(body)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, serde::Deserialize, PartialEq)]
+    struct Body {
+        version: u32,
+    }
+
+    #[test]
+    fn a_body_with_a_repeated_key_is_refused_without_a_position() {
+        let read = |text: &str| from_body::<Body>(text.as_bytes()).map_err(|why| why.to_string());
+        assert_eq!(read(r#"{"version": 1}"#), Ok(Body { version: 1 }));
+        let repeated = read(r#"{"version": 1, "version": 2}"#).unwrap_err();
+        assert!(repeated.ends_with("duplicate field `version`"), "{repeated}");
+        assert!(read("{").unwrap_err().contains("not valid JSON"));
+    }
 }

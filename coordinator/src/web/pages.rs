@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn page_is_small_and_has_no_external_requests() {
         let bytes: usize = ASSETS.iter().map(|(_, text)| text.len()).sum();
-        assert!(bytes < 400_000, "{bytes} bytes");
+        assert!(bytes < 300_000, "{bytes} bytes");
         for (name, text) in ASSETS {
             let foreign =
                 ["//cdn", "https://", "@import"].iter().find(|part| text.contains(**part));

@@ -15,14 +15,18 @@ import { prose } from "./text.js";
  * @property {boolean} [isOfOutage] Whether it holds only until the coordinator answers again.
  */
 
-/** @typedef {(path: string, body?: object) => Promise<any>} Send */
+/**
+ * `adds` marks a request that would add something each time, such as a job or trials.
+ * @typedef {(path: string, body?: object, options?: { adds: boolean }) => Promise<any>} Send
+ */
 /** @typedef {(send: Send) => Promise<Outcome>} Work */
 
 const ABANDONED = "Abandoned. A request that had already reached the coordinator still takes effect.";
 const CARRIED = "outcome";
 
 /**
- * A request keeps its ID until its outcome is known, so that another try is the same change, also in a new dialog.
+ * A request that adds something keeps its ID until its outcome is known, so that another try is the same change, also
+ * in a new dialog. Other requests get a new ID: a "Pause" must pause, although the sweep was resumed after a lost reply.
  * @type {Map<string, string>}
  */
 const ids = new Map();
@@ -87,10 +91,10 @@ export function useAction(showFailure = (outcome) => notice.set(outcome)) {
     setBusy(true);
     showFailure(null);
     /** @type {Send} */
-    const send = async (path, body = {}) => {
+    const send = async (path, body = {}, options) => {
       const request = JSON.stringify([path, body]);
       const id = ids.get(request) ?? newRequestId();
-      ids.set(request, id);
+      if (options?.adds) ids.set(request, id);
       const reply = await post(path, body, { id, signal }).catch((error) => {
         if (!asError(error).isOutage) ids.delete(request);
         throw error;

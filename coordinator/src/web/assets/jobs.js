@@ -61,8 +61,7 @@ const isTest = (/** @type {ListedJob} */ job) => Boolean(kindOf(job).tests);
 function request() {
   // A stopped job is in the phase `succeeded`.
   const phase = { [query.get("phase") === "stopped" ? "status" : "phase"]: query.get("phase") };
-  const scores = sortsTests() ? "test" : "validation";
-  return `/api/jobs?${parameters({ limit: PAGE_ROWS, offset: offset(), scores, ...phase, ...remembered("find", "tag", "sort") })}`;
+  return `/api/jobs?${parameters({ limit: PAGE_ROWS, offset: offset(), ...phase, ...remembered("find", "tag", "sort", "scores") })}`;
 }
 
 /**
