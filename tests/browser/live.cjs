@@ -175,7 +175,7 @@ const loseReplies = (page) =>
     };
   });
 
-/** Loses the reply to an extension, and sends it again from a new dialog. */
+/** Loses the replies to extensions. */
 async function testLostReply(tools, sweep) {
   const { page, fleetune, check, wait } = tools;
   const { shows, visit, press } = userOf(page, tools);
@@ -186,13 +186,21 @@ async function testLostReply(tools, sweep) {
   await press("#extend");
   await press("dialog .primary");
   await wait("the extension", () => allowed() > before);
+  await page.evaluate("window.isMended = true");
+  await shows("#notice", /4 more trials/);
+  check("another try after a lost reply is the same change", allowed() === before + 4, `${before}, ${allowed()}`);
+
+  await page.evaluate("window.isMended = false");
+  await press("#extend");
+  await press("dialog .primary");
+  await wait("the second extension", () => allowed() === before + 8);
   await press('dialog [value="no"]');
   await shows("#notice", /^Abandoned/);
   await page.evaluate("window.isMended = true");
   await press("#extend");
   await press("dialog .primary");
   await shows("#notice", /4 more trials/);
-  check("another try after a lost reply is the same change", allowed() === before + 4, `${before}, ${allowed()}`);
+  check("an extension after one that the view has shown is a new one", allowed() === before + 12, `${allowed()}`);
 }
 
 /** Loses the reply to a pause. The command line resumes the sweep, and the page pauses it again. */

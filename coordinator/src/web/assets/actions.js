@@ -16,8 +16,8 @@ import { prose } from "./text.js";
  */
 
 /**
- * `adds` marks a request that would add something each time, such as a job or trials.
- * @typedef {(path: string, body?: object, options?: { adds: boolean }) => Promise<any>} Send
+ * `isUnseen` marks a request whose effect the present view does not show, such as a new job.
+ * @typedef {(path: string, body?: object, options?: { isUnseen: boolean }) => Promise<any>} Send
  */
 /** @typedef {(send: Send) => Promise<Outcome>} Work */
 
@@ -25,11 +25,19 @@ const ABANDONED = "Abandoned. A request that had already reached the coordinator
 const CARRIED = "outcome";
 
 /**
- * A request that adds something keeps its ID until its outcome is known, so that another try is the same change, also
- * in a new dialog. Other requests get a new ID: a "Pause" must pause, although the sweep was resumed after a lost reply.
- * @type {Map<string, string>}
+ * A request keeps its ID until its outcome is known, so that another try is the same change.
+ * @type {Map<string, { id: string, isUnseen: boolean }>}
  */
-const ids = new Map();
+const unanswered = new Map();
+
+/**
+ * Begins a new action. A live view has shown the outcomes of earlier requests, so an equal request is now another change:
+ * a second "Pause" after a "Resume", for example.
+ */
+function forgetShownOutcomes() {
+  if (outage.value !== null) return;
+  for (const [request, { isUnseen }] of unanswered) if (!isUnseen) unanswered.delete(request);
+}
 
 const notice = new Store(/** @type {Outcome | null} */ (null));
 
@@ -93,13 +101,13 @@ export function useAction(showFailure = (outcome) => notice.set(outcome)) {
     /** @type {Send} */
     const send = async (path, body = {}, options) => {
       const request = JSON.stringify([path, body]);
-      const id = ids.get(request) ?? newRequestId();
-      if (options?.adds) ids.set(request, id);
+      const id = unanswered.get(request)?.id ?? newRequestId();
+      unanswered.set(request, { id, isUnseen: options?.isUnseen ?? false });
       const reply = await post(path, body, { id, signal }).catch((error) => {
-        if (!asError(error).isOutage) ids.delete(request);
+        if (!asError(error).isOutage) unanswered.delete(request);
         throw error;
       });
-      ids.delete(request);
+      unanswered.delete(request);
       return reply;
     };
     try {
@@ -136,8 +144,12 @@ export const busy = (isBusy) => (isBusy ? { "aria-busy": true, "aria-disabled": 
 /** @param {{ id: string, kind?: string, isDisabled?: boolean, work: Work, children: Shown }} props */
 export function ActionButton({ id, kind, isDisabled, work, children }) {
   const { isBusy, run, abandon } = useAction();
-  // After a quick reply, the second click of a double click would hit the opposite action, such as "Resume".
-  const click = (/** @type {MouseEvent} */ event) => event.detail < 2 && run(work);
+  const click = (/** @type {MouseEvent} */ event) => {
+    // After a quick reply, the second click of a double click would hit the opposite action, such as "Resume".
+    if (event.detail > 1) return;
+    forgetShownOutcomes();
+    run(work);
+  };
   return html`<button type="button" id=${id} class=${kind} disabled=${isDisabled} ...${busy(isBusy)} onClick=${click}>${children}</button>
     ${isBusy && html`<button type="button" class="link" id=${`${id}-abandon`} onClick=${abandon}>Abandon</button>`}`;
 }
@@ -157,7 +169,10 @@ const asked = new Store(/** @type {Question | null} */ (null));
  * Opens a dialog for an action.
  * @param {Question} question
  */
-export const ask = (question) => asked.set(question);
+export function ask(question) {
+  forgetShownOutcomes();
+  asked.set(question);
+}
 
 /** @param {Question} question */
 function Dialog({ title, body, submit, isFinal, work }) {

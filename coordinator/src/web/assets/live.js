@@ -3,13 +3,14 @@
 // The page asks for the fleet's revision each second. A view is loaded again when that has changed, and each second
 // while it shows something that moves without a revision, such as the steps of a running job.
 import { Store, useEffect, useState } from "./render.js";
-import { asError, pause, read } from "./requests.js";
+import { asError, pause, RequestError, read } from "./requests.js";
 
 const BEAT_MS = 1000;
 /** Silence after which the page reports an outage. */
 const SILENCE_MAX_MS = 3000;
 const BEAT_TIMEOUT_MS = 10e3;
 const LOAD_TIMEOUT_MS = 60e3;
+const TOO_SLOW = "the coordinator takes long for this view; the page asks again, and waits longer";
 /** Age at which any view is loaded again, for its times and forecasts. */
 const AGE_MAX_MS = 30e3;
 /** A view rests for so many times as long as it took to load, which spares the coordinator. */
@@ -71,7 +72,7 @@ export async function watchFleet() {
  * @template T
  * @typedef {object} Live
  * @property {T} [data] The last reply. It stays during an outage, and while another path loads.
- * @property {import("./requests.js").RequestError} [error]
+ * @property {RequestError} [error]
  */
 
 /**
@@ -91,18 +92,20 @@ export async function watchFleet() {
  * @param {AbortSignal} signal
  */
 async function follow(path, { isMoving, isFixed, load = read }, show, signal) {
+  let limit = LOAD_TIMEOUT_MS;
   while (!signal.aborted) {
-    const loaded = { revision, ownChanges, begun: Date.now() };
+    const [loaded, late] = [{ revision, ownChanges, begun: Date.now() }, AbortSignal.timeout(limit)];
     let isDue = false;
     try {
-      const data = await load(path, { signal: AbortSignal.any([signal, AbortSignal.timeout(LOAD_TIMEOUT_MS)]) });
+      const data = await load(path, { signal: AbortSignal.any([signal, late]) });
       if (signal.aborted) return;
       show(() => ({ data }));
       if (isFixed) return;
       isDue = isMoving?.(data) ?? false;
     } catch (thrown) {
       if (signal.aborted) return;
-      const error = asError(thrown);
+      const error = late.aborted ? new RequestError(TOO_SLOW, 504) : asError(thrown);
+      if (late.aborted) limit *= 2;
       show(({ data }) => (error.isOutage ? { data, error } : { error }));
       isDue = error.isOutage;
     }

@@ -63,7 +63,7 @@ const extend = (name, least) =>
     body: html`<label>Further trials<input type="number" name="trials" defaultValue=${least * Math.ceil(USUAL_TRIALS / least)} min=${least} step=${least} max=${WHOLE_MAX} required /></label>`,
     submit: "Extend",
     work: async (send, { trials: { valueAsNumber: trials } }) => {
-      const { warnings } = await send(routeOf(name), { change: "extend", trials }, { adds: true });
+      const { warnings } = await send(routeOf(name), { change: "extend", trials });
       return { text: `The sweep may run ${many(trials, "more trial")}.`, warnings };
     },
   });
