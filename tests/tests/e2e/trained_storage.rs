@@ -100,8 +100,20 @@ fn a_server_whose_longest_prompt_would_not_fit_does_not_start() {
     // The weights and the cache take 347 MiB.
     let line = "serve sft --device cuda --listen 127.0.0.1:0 --quantization as-stored \
                 --kv-cache-tokens 4096 --max-num-batched-tokens 4096";
-    let said = run(&lab, 380, line, false);
+    let start = |mib: u64| {
+        let log = lab.fleet.folder().join(format!("serve-{mib}.log"));
+        Process::spawn(&mut on_gpu(&lab, mib, line), log)
+    };
+    let mut refused = start(380);
+    assert!(!refused.wait().success());
+    let said = refused.output();
     assert!(said.contains("out of memory") && said.contains("--max-num-batched-tokens"), "{said}");
+    // Adapters get only what the longest prompt leaves.
+    for (mib, has_all) in [(1024, false), (AMPLE, true)] {
+        let said = start(mib).ready().output();
+        let (_, share) = said.split_once("adapters have ").expect(&said);
+        assert_eq!(share.starts_with('2') && share.contains("GiB\n"), has_all, "{said}");
+    }
 }
 
 #[test]

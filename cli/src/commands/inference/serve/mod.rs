@@ -238,7 +238,7 @@ impl Loader {
         let (spec, sizing) = (&self.spec, self.limits.sizing(quantization));
         let mut limits = sizing.usual(spec, self.device);
         let ops = decoding_backend(self.device, quantization)?;
-        let mut too_large = None;
+        let (mut too_large, mut for_adapters) = (None, self.limits.adapter_memory);
         if let Some(free) = ops.free_memory()? {
             limits = sizing.on_gpu(spec, free);
             let need = sizing.need_at_start(spec, &limits);
@@ -250,11 +250,13 @@ impl Loader {
                 return Err(failure);
             }
             // One piece leaves no gaps between tensors.
-            ops.preallocate(need.total().min(free).0)?;
+            ops.preallocate(need.total().0)?;
+            // Adapters must not take the memory of that pass either.
+            for_adapters = for_adapters.min(ByteSize(free.0 - tensors.0));
             too_large = Some(failure);
             let DecodeLimits { cache_tokens, sequences, .. } = limits;
             self.output.note(&format!(
-                "{free} of the GPU are free: {sequences} answers at a time share a KV cache of {cache_tokens} tokens"
+                "{free} of the GPU are free: {sequences} answers at a time share a KV cache of {cache_tokens} tokens, and adapters have {for_adapters}"
             ));
         }
         let options = ServerOptions {
@@ -263,7 +265,7 @@ impl Loader {
             ops,
             quantization,
             limits,
-            adapter_bytes: self.limits.adapter_memory.0,
+            adapter_bytes: for_adapters.0,
             queue: self.limits.max_queue,
         };
         Server::start(options).map_err(|error| match too_large {
