@@ -17,7 +17,7 @@ use fleetune_shared::{
     AgentName, Device, Requirements, StageNeed, StageSpec, StageWork, Submission,
 };
 
-use super::user::own_limits;
+use super::user::limits_of;
 use crate::output::{Durations, Prediction, sanitize_line};
 
 /// Rows for which a duration is given if the recipe counts epochs and its data was not counted.
@@ -40,9 +40,14 @@ pub(crate) struct MeasuredFleet {
 }
 
 impl MeasuredFleet {
-    pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let (agents, speeds, corrections, limits) =
-            tokio::join!(client.agents(), speeds(client), corrections(client), own_limits(client));
+    /// Asks for the fleet as a `user` has it; by default, the caller.
+    pub(crate) async fn ask(client: &Client, user: Option<&str>) -> Result<Self, ClientError> {
+        let (agents, speeds, corrections, limits) = tokio::join!(
+            client.agents(),
+            speeds(client),
+            corrections(client),
+            limits_of(client, user)
+        );
         let (corrections, gpus_max) = (corrections.map_err(|it| it.message), limits?.gpus_max);
         Ok(Self { corrections, gpus_max, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }

@@ -72,7 +72,7 @@ pub(crate) use submission::{
 };
 pub(crate) use sweep_name::{pipeline_name, stored_sweep_jobs, sweep_jobs, sweep_name};
 pub(crate) use tested::{answered_tests, test_differences, test_of_version};
-pub(crate) use user::{fleet_user, is_foreign};
+pub(crate) use user::{fleet_user, is_foreign, named_or_own};
 
 pub(crate) use fleetune_loopback::own_user;
 pub(crate) use version::{

@@ -9,9 +9,20 @@ pub(crate) async fn fleet_user(client: &Client) -> Result<String, ClientError> {
     Ok(Box::pin(client.identity()).await?.map_or_else(own_user, |(user, _)| user))
 }
 
-/// Returns the limits in force for the caller.
-pub(super) async fn own_limits(client: &Client) -> Result<Limits, ClientError> {
-    let (user, limits) = tokio::try_join!(fleet_user(client), Box::pin(client.limits()))?;
+/// Returns the user who owns a submission, which may name one.
+pub(crate) async fn named_or_own(
+    client: &Client,
+    named: Option<&str>,
+) -> Result<String, ClientError> {
+    match named {
+        Some(named) => Ok(named.into()),
+        None => fleet_user(client).await,
+    }
+}
+
+/// Returns the limits in force for that user.
+pub(super) async fn limits_of(client: &Client, named: Option<&str>) -> Result<Limits, ClientError> {
+    let (user, limits) = tokio::try_join!(named_or_own(client, named), Box::pin(client.limits()))?;
     Ok(limits.of(&user).own.in_force(limits.default))
 }
 

@@ -32,7 +32,7 @@ use crate::commands::check::data::Checker;
 use crate::commands::check::tools::ToolTrial;
 use crate::context::Context;
 use crate::fleet::{
-    FurtherStages, MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user,
+    FurtherStages, MeasuredFleet, Submitted, dry_run, named_or_own, note_empty_fleet, own_user,
     stages_to_run, submit, warn_of_drained_fleet, warn_of_limits,
 };
 use crate::hub::ModelFiles;
@@ -435,7 +435,7 @@ impl Submitter {
         if let Submission::Pipeline(spec) = &mut submission {
             spec.stages = stages_to_run(spec.working_stages(), &verdict.reused_stages);
         }
-        let prediction = match Box::pin(MeasuredFleet::ask(client)).await {
+        let prediction = match Box::pin(MeasuredFleet::ask(client, self.named_user())).await {
             Ok(fleet) => fleet.prediction(&submission, &self.rows),
             Err(error) => {
                 Prediction { durations: Durations::Unknown(error.message), gains: Vec::new() }
@@ -470,20 +470,17 @@ impl Submitter {
 
     /// Returns the user who will own what is submitted.
     pub(crate) async fn owner(&self, client: &Client) -> Result<String, Failure> {
-        match self.named_user() {
-            Some(named) => Ok(named.clone()),
-            None => Ok(fleet_user(client).await?),
-        }
+        Ok(named_or_own(client, self.named_user()).await?)
     }
 
-    fn named_user(&self) -> Option<&String> {
-        self.args.user.as_ref().filter(|named| !named.is_empty())
+    fn named_user(&self) -> Option<&str> {
+        self.args.user.as_deref().filter(|named| !named.is_empty())
     }
 
     /// Sets the user for fair share. A coordinator with logins knows the caller.
     fn with_user(&self, client: &Client, mut submission: Submission) -> Submission {
         let set = |user: &mut String| match self.named_user() {
-            Some(named) => user.clone_from(named),
+            Some(named) => named.clone_into(user),
             _ if user.is_empty() && !client.is_identified() => *user = own_user(),
             _ => {}
         };

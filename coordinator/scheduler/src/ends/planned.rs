@@ -22,7 +22,7 @@ use crate::sweep::upcoming::upcoming;
 pub struct GpuDuration {
     /// Their kind; `None` for all GPUs whose kind has a duration.
     pub gpu: Option<Gpu>,
-    /// Their number.
+    /// Their number, as far as the user may have them at a time.
     pub count: usize,
     /// End for a start at time 0.
     pub forecast: EndForecast,
@@ -66,7 +66,8 @@ pub fn durations(
         builder.rows = rows.clone();
         builder.guesses_speeds = false;
         let goal = builder.add_stages("", &stages, &[]);
-        GpuDuration { gpu, count: agents.len(), forecast: builder.simulate().forecast(goal) }
+        let count = fleet.within_limit(agents.len());
+        GpuDuration { gpu, count, forecast: builder.simulate().forecast(goal) }
     };
     let mut found = Vec::new();
     let mut measured: Vec<&Agent> = Vec::new();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::AgentName;
 
 use super::ExplainContext;
-use crate::placement::idle_gpus::lead::{fits, may_grow, obstacle};
+use crate::placement::idle_gpus::lead::{AT_GPU_LIMIT, fits, may_grow, obstacle};
 use crate::placement::open_agents;
 use crate::placement::outlook::Outlook;
 use crate::state::Job;
@@ -62,9 +62,7 @@ impl ExplainContext<'_> {
             let why = match obstacle(state, job, agent, now_ms) {
                 _ if !fits(state, job, agent, now_ms) => "the job does not fit it".into(),
                 Some(obstacle) => obstacle.to_string(),
-                None if state.is_at_gpu_limit(&job.spec) => {
-                    "its user is at the limit of GPUs".into()
-                }
+                None if state.is_at_gpu_limit(&job.spec) => AT_GPU_LIMIT.into(),
                 None if self.outlook().wants(agent, job) => "other work gets it".into(),
                 None if state.limits_of_job(&job.spec).job_ms_max.is_some() => {
                     "it joins only if the job's steps show that its limit of hours leaves time for it"

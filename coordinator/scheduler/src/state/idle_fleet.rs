@@ -7,8 +7,8 @@ use fleetune_shared::host_link::HostLink;
 use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{
-    AgentName, Availability, ByteSize, Device, Gpu, JobSpec, ModelSpec, Offer, Recipe,
-    Requirements, Work,
+    AgentName, Availability, ByteSize, Device, Gpu, JobSpec, Limits, LimitsChange, ModelSpec,
+    Offer, Recipe, Requirements, Work,
 };
 
 use crate::calibration::{EstimateCalibration, SpeedSummary};
@@ -23,8 +23,6 @@ pub struct IdleFleet {
     /// Agents that are not connected. They give no answer, but a job may wait for them rather than offload.
     away: BTreeSet<AgentName>,
     speeds: Option<SpeedSummary>,
-    /// The user's limit of GPUs.
-    pub(crate) gpus_max: Option<u32>,
 }
 
 /// Answer of placement on a job and one GPU of an [`IdleFleet`].
@@ -102,8 +100,17 @@ impl IdleFleet {
 
     /// Returns the fleet for a user with this limit of GPUs.
     #[must_use]
-    pub fn with_gpus_max(self, gpus_max: Option<u32>) -> Self {
-        Self { gpus_max, ..self }
+    pub fn with_gpus_max(mut self, gpus_max: Option<u32>) -> Self {
+        let set = Limits { gpus_max, ..Limits::default() };
+        let change = LimitsChange { user: None, set, clear: BTreeSet::new() };
+        self.state.change_limits(&change).expect("a change of limits is never refused");
+        self
+    }
+
+    /// Returns how many of this number of GPUs the user may have at a time.
+    #[must_use]
+    pub fn within_limit(&self, gpus: usize) -> usize {
+        self.state.limits_of("").gpus_max.map_or(gpus, |max| gpus.min(max as usize))
     }
 
     /// Returns the fleet with the buses and the lockable memory that its agents have measured.
@@ -219,7 +226,6 @@ impl IdleFleet {
             is_any_agent,
             away: BTreeSet::new(),
             speeds: None,
-            gpus_max: None,
         }
     }
 

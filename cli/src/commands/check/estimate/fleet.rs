@@ -71,7 +71,7 @@ fn ask(context: &Context) -> Result<MeasuredFleet, Failure> {
     let answer = runtime.block_on(async {
         let client = context.client()?;
         let within = if client.is_identified() { KNOWN_WITHIN } else { UNKNOWN_WITHIN };
-        match timeout(within, Box::pin(MeasuredFleet::ask(&client))).await {
+        match timeout(within, Box::pin(MeasuredFleet::ask(&client, None))).await {
             Ok(Ok(measured)) => Ok(measured),
             Ok(Err(error)) if error.code != ErrorCode::Unavailable => Err(Failure::from(error)),
             _ => {

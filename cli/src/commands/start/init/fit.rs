@@ -74,6 +74,8 @@ pub(super) struct Fitted {
     pub(super) int8: Vec<String>,
     /// Number of GPUs that take the recipe.
     pub(super) gpus: usize,
+    /// Number of those that the user may have at a time.
+    pub(super) gpus_at_once: usize,
     /// Effect of `use_idle_gpus`, if the recipe can have that key.
     pub(super) gain: Option<ExpectedGain>,
 }
@@ -161,6 +163,7 @@ pub(super) fn choose(
         wait: target.agents.programs_note(model, recipe, ByteSize(0)),
         int8: int8_notes(model, recipe, target.device(), int8_uses),
         gpus: plans().count(),
+        gpus_at_once: target.agents.within_limit(plans().count()),
         gain: expected_gain(&target.agents, model, recipe, Some(rows.validation.row_tokens)),
     };
     *draft = found.draft;

@@ -47,7 +47,7 @@ pub(super) fn complete(
     describe(draft, rate, grows);
     // A search of further keys needs all its trials.
     if !grows && draft.written()?.sweep.is_some_and(|it| it.parameters.len() == 1) {
-        let for_gpus = (fitted.gpus as u64).clamp(TRIALS_MIN, TRIALS_MAX);
+        let for_gpus = (fitted.gpus_at_once as u64).clamp(TRIALS_MIN, TRIALS_MAX);
         draft.put("sweep", range(rate, for_gpus), "");
         let trials = draft.written()?.sweep.and_then(|it| it.max_trials).unwrap_or(for_gpus);
         draft.put("sweep", range(rate, trials), "");

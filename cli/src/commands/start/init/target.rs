@@ -81,7 +81,7 @@ impl Target {
 /// Returns the fleet, and says why if it has no usable GPU.
 async fn offered(context: &Context, asked: &Requirements) -> Result<Option<Target>, Failure> {
     let (client, address) = (context.client()?, &context.coordinator);
-    let why = match timeout(LIST_WITHIN, Box::pin(MeasuredFleet::ask(&client))).await {
+    let why = match timeout(LIST_WITHIN, Box::pin(MeasuredFleet::ask(&client, None))).await {
         Ok(Ok(fleet)) => {
             let away = fleet.away.len();
             fleet.missing_corrections().inspect(|note| context.output.note(note));

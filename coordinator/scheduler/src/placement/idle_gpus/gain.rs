@@ -7,7 +7,7 @@ use fleetune_estimate::run_plan::{self, step_gpus_max};
 use fleetune_estimate::step_time::{conversion_seconds, token_seconds};
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 
-use super::lead::{Obstacle, obstacle_beside};
+use super::lead::{AT_GPU_LIMIT, Obstacle, obstacle_beside};
 use crate::state::idle_fleet::IdleFleet;
 use crate::state::speed::transfer_ms;
 use crate::state::{Agent, Job, Room, State};
@@ -21,7 +21,6 @@ const PIECES_MAX: usize = 1024;
 
 const ONE_GPU: &str = "only one GPU can run the job";
 const SHORT_STEPS: &str = "a step is too short beside the transfers of the adapter";
-const AT_GPU_LIMIT: &str = "the user's limit of GPUs is reached";
 const SAME_CORES: &str = "its agent computes on the same CPU";
 
 /// Predicted effect of workers on the steps of a training.
@@ -88,7 +87,7 @@ pub fn expected_gain(
             let obstacle = obstacle.filter(|it| !(have_share && *it == Obstacle::Unreachable));
             let shares_cores = agent.family.device == Device::Cpu
                 && trainers.iter().any(|it| shares_host(it, agent));
-            let is_at_limit = fleet.gpus_max.is_some_and(|max| trainers.len() >= max as usize);
+            let is_at_limit = trainers.len() >= fleet.within_limit(fitting.len());
             let why = obstacle.map(|it| it.to_string());
             let why = why.or_else(|| is_at_limit.then(|| AT_GPU_LIMIT.into()));
             match why.or_else(|| shares_cores.then(|| SAME_CORES.into())) {

@@ -14,6 +14,9 @@ use crate::state::{Agent, Command, Job, State};
 /// host memory, which placement does not count.
 const ADAPTER_BYTES_MAX: ByteSize = ByteSize(1 << 30);
 
+/// Reason why a job of any kind takes no further GPU.
+pub(crate) const AT_GPU_LIMIT: &str = "the user is at the limit of GPUs";
+
 /// Reason why a training takes no worker on a GPU that holds it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle<'a> {

@@ -344,6 +344,28 @@ fn only_measured_gpus_have_a_duration() {
 }
 
 #[test]
+fn a_duration_counts_only_the_gpus_that_the_user_may_have() {
+    let mut fleet = measured_lab().simulation.fleet;
+    fleet.join_with("twin", gpu(12.0), &[]);
+    let sweep = measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2)));
+    let work = StageWork::Sweep { spec: Box::new(sweep) };
+    let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
+    let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
+    let [free, limited] = [None, Some(1)].map(|gpus_max| {
+        let found = durations(
+            &IdleFleet::of_agents(&agents).with_gpus_max(gpus_max),
+            &measured_speeds(&fleet.state),
+            &BTreeMap::new(),
+            &stages,
+            &EpochRows::default(),
+        );
+        (found[0].count, found[0].forecast.end.unwrap().at_ms)
+    });
+    assert_eq!((free.0, limited.0), (2, 1));
+    assert!((limited.1 as f64 / free.1 as f64 - 2.0).abs() < 0.05, "{limited:?} and {free:?}");
+}
+
+#[test]
 fn a_duration_is_that_of_the_agents_with_the_jobs_label() {
     let mut fleet = measured_lab().simulation.fleet;
     fleet.join_with("slow", Offer { labels: ["slow".to_owned()].into(), ..gpu(12.0) }, &[]);

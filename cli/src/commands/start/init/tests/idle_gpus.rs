@@ -57,13 +57,14 @@ fn long_rows_get_all_idle_gpus_and_one_trial_continues() {
 }
 
 #[test]
-fn the_gain_counts_only_the_gpus_that_the_user_may_have() {
+fn the_gain_and_the_trials_count_only_the_gpus_that_the_user_may_have() {
     let outcome = |gpus_max| {
         let mut fleet = fleet_of(machines(5));
         fleet.gpus_max = Some(gpus_max);
         with_sweep_in(fleet, &rows_of(880), &[])
     };
-    assert_eq!(outcome(2).gain.unwrap().gpus, 2);
+    let Outcome { keys, gain, .. } = outcome(2);
+    assert_eq!((gain.unwrap().gpus, keys.sweep.unwrap().max_trials), (2, Some(4)));
     let Outcome { keys, gain, .. } = outcome(1);
     assert!(gain.unwrap().obstacle.unwrap().contains("limit of GPUs"));
     assert_eq!(keys.use_idle_gpus, None);
