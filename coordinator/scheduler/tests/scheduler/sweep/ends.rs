@@ -359,10 +359,10 @@ fn a_duration_counts_only_the_gpus_that_the_user_may_have() {
             &stages,
             &EpochRows::default(),
         );
-        (found[0].count, found[0].forecast.end.unwrap().at_ms)
+        (found[0].count, hours(&found[0].forecast, 0).unwrap().round())
     });
-    assert_eq!((free.0, limited.0), (2, 1));
-    assert!((limited.1 as f64 / free.1 as f64 - 2.0).abs() < 0.05, "{limited:?} and {free:?}");
+    // Each of the two trials takes an hour.
+    assert_eq!((free, limited), ((2, 1.0), (1, 2.0)));
 }
 
 #[test]
