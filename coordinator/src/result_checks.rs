@@ -14,8 +14,8 @@ use crate::journal::Journal;
 
 /// Most bytes that are checked of a file of answers.
 const ANSWERS_BYTES_MAX: ByteSize = ByteSize(64 << 20);
-/// Most checks that are kept.
-const CHECKS_MAX: usize = 4096;
+/// Most checks that are kept. A list of more jobs than this reads their files each time.
+const CHECKS_MAX: usize = 32_768;
 
 /// Checks by their jobs, and by whether these still had their files.
 #[derive(Default)]

@@ -1,6 +1,7 @@
 //! Lists of jobs whose JSON has all details of each job that the user may read.
 
 use std::collections::BTreeMap;
+use std::panic::resume_unwind;
 
 use fleetune_proto::{Client, ClientError};
 use fleetune_rewards::sandbox::warnings::sandbox_warning;
@@ -11,6 +12,7 @@ use fleetune_shared::view_query::GroupPage;
 use fleetune_shared::{JobId, Notice, SweepView};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
 use super::group_query::GroupQuery;
 use crate::Failure;
@@ -21,7 +23,7 @@ const SANDBOX_WARNINGS_MAX: usize = 50;
 
 /// Jobs whose details one request asks for.
 const BATCH_JOBS: usize = 500;
-/// Such requests under way. The coordinator answers the later ones while the command converts the first.
+/// Batches that are asked for or converted at a time.
 const BATCHES_AT_ONCE: usize = 3;
 
 /// Prints a list of jobs.
@@ -42,7 +44,10 @@ pub(crate) async fn show_jobs(
 
 async fn list_items(client: &Client, jobs: &[JobSummary]) -> Result<Vec<ListItem>, Failure> {
     let details = readable(client, jobs.iter().map(|job| job.id).collect()).await?;
-    Ok(jobs.iter().map(|job| job_json(job, details.get(&job.id)).into()).collect())
+    let jobs = jobs.to_vec();
+    let convert =
+        move || jobs.iter().map(|job| job_json(job, details.get(&job.id)).into()).collect();
+    Ok(spawn_blocking(convert).await.unwrap_or_else(|error| resume_unwind(error.into_panic())))
 }
 
 /// Does the same for jobs whose whole views the command has, such as the replies to changes.

@@ -35,9 +35,20 @@ impl JobLine {
         }
         Self { keys, seconds: span.map(|(from, to)| to.saturating_sub(from) as f64 / 1000.0) }
     }
+
+    /// Converts the result that `around` makes of this line, which comes first in it. The line's keys are
+    /// moved, where [`to_json`] would copy them.
+    pub(super) fn into_json<T: Serialize>(mut self, around: impl FnOnce(Self) -> T) -> Value {
+        let mut keys = std::mem::take(&mut self.keys);
+        let Value::Object(others) = to_json(&around(self)) else {
+            unreachable!("a result with a line is a struct")
+        };
+        keys.extend(others);
+        keys.into()
+    }
 }
 
 /// Converts a job to JSON as in lists.
 pub(crate) fn job_line(job: &JobSummary) -> Value {
-    to_json(&JobLine::of(job))
+    JobLine::of(job).into_json(|line| line)
 }

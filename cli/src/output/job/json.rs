@@ -78,7 +78,7 @@ pub(super) fn details(job: &JobView) -> Value {
         correction: record.correction.as_f64(),
         error: record.error().map(Ratio::as_f64),
     });
-    let mut details = to_json(&Details {
+    let mut details = line.into_json(|line| Details {
         line,
         sweep_values: sweep_values(job, &recipe),
         inputs: to_json(&JobInputs(&job.inputs).without_commits()),

@@ -15,8 +15,8 @@ use crate::state::Values;
 const TRIED_MAX: usize = 64;
 
 thread_local! {
-    /// Results for the latest sweeps, whose views are polled.
-    static FOUND: Recent<RecipeKeys, Vec<&'static str>, 4> = Recent::default();
+    /// Results for the latest sweeps, whose views are polled. `top` polls all open sweeps in turn.
+    static FOUND: Recent<RecipeKeys, Vec<&'static str>, 64> = Recent::default();
 }
 
 /// Returns the swept keys that have no effect on the weights beside the recipe's other keys.
