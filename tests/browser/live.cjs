@@ -197,6 +197,7 @@ async function testLostReply(tools, sweep) {
   await press('dialog [value="no"]');
   await shows("#notice", /^Abandoned/);
   await page.evaluate("window.isMended = true");
+  await shows(".head .muted", new RegExp(`of ${before + 8} trials`));
   await press("#extend");
   await press("dialog .primary");
   await shows("#notice", /4 more trials/);

@@ -16,8 +16,8 @@ import { prose } from "./text.js";
  */
 
 /**
- * `isUnseen` marks a request whose effect the present view does not show, such as a new job.
- * @typedef {(path: string, body?: object, options?: { isUnseen: boolean }) => Promise<any>} Send
+ * A request that adds something has `addsTo`: what the view shows of it, such as the number of trials, or else `""`.
+ * @typedef {(path: string, body?: object, options?: { addsTo: string | number }) => Promise<any>} Send
  */
 /** @typedef {(send: Send) => Promise<Outcome>} Work */
 
@@ -25,18 +25,18 @@ const ABANDONED = "Abandoned. A request that had already reached the coordinator
 const CARRIED = "outcome";
 
 /**
- * A request keeps its ID until its outcome is known, so that another try is the same change.
- * @type {Map<string, { id: string, isUnseen: boolean }>}
+ * A request keeps its ID until a reply or the view shows its outcome, so that another try is the same change.
+ * @type {Map<string, { id: string, adds: boolean }>}
  */
 const unanswered = new Map();
 
 /**
- * Begins a new action. A live view has shown the outcomes of earlier requests, so an equal request is now another change:
- * a second "Pause" after a "Resume", for example.
+ * Begins a new action. A request that only sets something is harmless twice, and may be needed again: a second "Pause"
+ * after a "Resume", for example.
  */
-function forgetShownOutcomes() {
+function forgetSettings() {
   if (outage.value !== null) return;
-  for (const [request, { isUnseen }] of unanswered) if (!isUnseen) unanswered.delete(request);
+  for (const [request, { adds }] of unanswered) if (!adds) unanswered.delete(request);
 }
 
 const notice = new Store(/** @type {Outcome | null} */ (null));
@@ -100,9 +100,9 @@ export function useAction(showFailure = (outcome) => notice.set(outcome)) {
     showFailure(null);
     /** @type {Send} */
     const send = async (path, body = {}, options) => {
-      const request = JSON.stringify([path, body]);
+      const request = JSON.stringify([path, body, options?.addsTo]);
       const id = unanswered.get(request)?.id ?? newRequestId();
-      unanswered.set(request, { id, isUnseen: options?.isUnseen ?? false });
+      unanswered.set(request, { id, adds: options !== undefined });
       const reply = await post(path, body, { id, signal }).catch((error) => {
         if (!asError(error).isOutage) unanswered.delete(request);
         throw error;
@@ -147,7 +147,7 @@ export function ActionButton({ id, kind, isDisabled, work, children }) {
   const click = (/** @type {MouseEvent} */ event) => {
     // After a quick reply, the second click of a double click would hit the opposite action, such as "Resume".
     if (event.detail > 1) return;
-    forgetShownOutcomes();
+    forgetSettings();
     run(work);
   };
   return html`<button type="button" id=${id} class=${kind} disabled=${isDisabled} ...${busy(isBusy)} onClick=${click}>${children}</button>
@@ -170,7 +170,7 @@ const asked = new Store(/** @type {Question | null} */ (null));
  * @param {Question} question
  */
 export function ask(question) {
-  forgetShownOutcomes();
+  forgetSettings();
   asked.set(question);
 }
 

@@ -55,7 +55,7 @@ function stop({ job, eval_loss }) {
  * @returns {import("./actions.js").Work}
  */
 const resuming = (job) => async (send) => {
-  const { id, warnings } = await send(`/api/jobs/${job.id}/resume`, {}, { isUnseen: true });
+  const { id, warnings } = await send(`/api/jobs/${job.id}/resume`, {}, { addsTo: "" });
   return { text: `Job ${id} resumes job ${job.id}.`, warnings, next: `/jobs/${id}` };
 };
 
@@ -70,7 +70,7 @@ const register = (job) =>
     work: async (send, { model, note }) => {
       const name = model.value.trim();
       const [path, body] = [`/api${addressOf("registry", name)}/versions`, { job: job.id, note: note.value }];
-      const { version, equal_to } = await send(path, body, { isUnseen: true });
+      const { version, equal_to } = await send(path, body, { addsTo: "" });
       const warnings = equal_to === null ? [] : [`It has the same files as version ${equal_to}.`];
       return { text: `The result of job ${job.id} is version ${version}.`, warnings, next: addressOf("models", name) };
     },

@@ -94,7 +94,7 @@ function Copy({ reply, written }) {
   const { data: plan, error } = usePlan(request);
   /** @type {import("./actions.js").Work} */
   const submit = async (send) => {
-    const { id, warnings } = await send("/api/jobs", request, { isUnseen: true });
+    const { id, warnings } = await send("/api/jobs", request, { addsTo: "" });
     return { text: `Job ${id} is submitted.`, warnings, next: `/jobs/${id}` };
   };
   const need =

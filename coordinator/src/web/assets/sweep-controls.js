@@ -56,14 +56,15 @@ const editSettings = (name, settings) =>
 /**
  * @param {string} name
  * @param {number} least The number of seeds that one configuration has.
+ * @param {number} allowed The number of trials that it may run so far.
  */
-const extend = (name, least) =>
+const extend = (name, least, allowed) =>
   ask({
     title: `Extend ${name}`,
     body: html`<label>Further trials<input type="number" name="trials" defaultValue=${least * Math.ceil(USUAL_TRIALS / least)} min=${least} step=${least} max=${WHOLE_MAX} required /></label>`,
     submit: "Extend",
     work: async (send, { trials: { valueAsNumber: trials } }) => {
-      const { warnings } = await send(routeOf(name), { change: "extend", trials });
+      const { warnings } = await send(routeOf(name), { change: "extend", trials }, { addsTo: allowed });
       return { text: `The sweep may run ${many(trials, "more trial")}.`, warnings };
     },
   });
@@ -113,7 +114,7 @@ export function sweepControls({ sweep, settings }) {
   const least = settings.least_extension;
   return html`<div class="actions" id="controls">
     ${sweep.can_retry && html`<${ActionButton} id="retry" work=${changing(name, "retry", "The missing trials run again.")}>Retry missing trials<//>`}
-    ${least && html`<button id="extend" onClick=${() => extend(name, least)}>Extend</button>`}
+    ${least && html`<button id="extend" onClick=${() => extend(name, least, sweep.trials_max)}>Extend</button>`}
     ${isOpen && html`<button id="settings" onClick=${() => editSettings(name, settings)}>Priority and concurrency</button>`}
     ${isOpen && !sweep.stopping && html`<${ActionButton} id="pause" work=${pause}>${isPaused ? "Resume" : "Pause"}<//>`}
     ${isOpen && html`<button id="stop" onClick=${() => stop(name)}>Stop and keep</button>`}
