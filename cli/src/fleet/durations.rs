@@ -114,6 +114,9 @@ impl MeasuredFleet {
         if self.agents.is_empty() {
             return Durations::Unknown("the fleet has no GPU".into());
         }
+        if self.gpus_max == Some(0) {
+            return Durations::Unknown("the user's limit of GPUs is 0".into());
+        }
         let measured = match &self.speeds {
             Ok(measured) => measured,
             Err(why) => return Durations::Unknown(why.clone()),

@@ -86,7 +86,7 @@ pub(crate) const DURATIONS: Section = Section::of::<DurationJson<'_>>("### Durat
 /// if no fleet was asked.
 #[derive(Serialize, JsonSchema)]
 struct DurationJson<'a> {
-    /// `gpu`, `count`: The name of the GPUs, and their number.
+    /// `gpu`, `count`: The name of the GPUs, and how many of them the user may have at a time.
     gpu: Option<&'a str>,
     count: usize,
     /// `duration_ms`, `low_ms`, `high_ms`: The duration and its range, by the speed of similar jobs

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::process::{Command, Output};
 
+use fleetune_shared::ByteSize;
 use fleetune_stub_nvml::GpuAnswer;
 use fleetune_test_support::stand_in_driver;
 use fleetune_tests::lab::{LLAMA_3_2_1B, Lab, SMOLLM2_135M, qlora};
@@ -109,10 +110,11 @@ fn a_server_whose_longest_prompt_would_not_fit_does_not_start() {
     let said = refused.output();
     assert!(said.contains("out of memory") && said.contains("--max-num-batched-tokens"), "{said}");
     // Adapters get only what the longest prompt leaves.
-    for (mib, has_all) in [(1024, false), (AMPLE, true)] {
+    for (mib, expected) in [(1024, 200 << 20..700 << 20), (AMPLE, 2 << 30..(2 << 30) + 1)] {
         let said = start(mib).ready().output();
-        let (_, share) = said.split_once("adapters have ").expect(&said);
-        assert_eq!(share.starts_with('2') && share.contains("GiB\n"), has_all, "{said}");
+        let share = said.split_once("adapters have ").and_then(|(_, it)| it.lines().next());
+        let share: ByteSize = share.expect(&said).parse().unwrap();
+        assert!(expected.contains(&share.0), "{said}");
     }
 }
 

@@ -241,7 +241,8 @@ impl AdapterCache {
                 Err(ApiError::unavailable("images use the memory for adapters; try again"))
             }
             None => Err(ApiError::invalid_adapter(format!(
-                "it needs {}, and the server has {} for all adapters; start it with more",
+                "it needs {}, and the server has {} for all adapters; start it with more, or on a \
+                 full GPU with a smaller KV cache or a quantised base",
                 ByteSize(bytes),
                 ByteSize(u64::from(free) * UNIT_BYTES)
             ))),

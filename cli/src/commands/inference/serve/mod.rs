@@ -138,7 +138,7 @@ impl Serve {
         let (mut catalog, key) = (self.catalog(context)?, self.key()?);
         let fleet_form = FleetForm::CHAT;
         let base = BaseModel::of(&context.offering(fleet_form), Some(&self.model), None)?;
-        let mut default_name = name_of(&self.model);
+        let (mut default_name, mut adapter_bytes) = (name_of(&self.model), ByteSize(0));
         if let Some(name) = &base.adapter {
             // Under the name of its alias, this version would hide the one that the alias moves to.
             let text = name.to_string_lossy();
@@ -146,7 +146,9 @@ impl Serve {
             if let Some(version) = version.filter(|_| !self.no_fleet) {
                 default_name = version.id.to_string();
             }
-            let adapter = ServedAdapter::new(adapter_path(context, name)?, catalog.source.take());
+            let folder = adapter_path(context, name)?;
+            adapter_bytes = weight_bytes(&folder).map_err(|error| Failure::io(&folder, &error))?;
+            let adapter = ServedAdapter::new(folder, catalog.source.take());
             catalog.source = Some(Arc::new(adapter));
         }
         let site = Site::new(catalog, key, env!("FLEETUNE_VERSION"));
@@ -162,6 +164,7 @@ impl Serve {
             spec,
             device,
             limits: self.limits,
+            adapter_bytes,
             output: *output,
         };
         // One thread serves all connections, and leaves the cores to the passes.
@@ -229,6 +232,8 @@ struct Loader {
     spec: ModelSpec,
     device: Device,
     limits: LimitArgs,
+    /// Size of the weights of the adapter that is served under `name`.
+    adapter_bytes: ByteSize,
     output: Output,
 }
 
@@ -244,9 +249,10 @@ impl Loader {
             let need = sizing.need_at_start(spec, &limits);
             // The driver's context has taken its part of the GPU already.
             let tensors = ByteSize(need.total().0 - need.runtime.0);
-            let failure = out_of_memory(&limits, tensors, free, quantization);
+            let least = ByteSize(tensors.0 + self.adapter_bytes.0);
+            let failure = out_of_memory(&limits, least, free, quantization);
             // The model and the cache alone may fit, but a long prompt would then fail.
-            if tensors > free {
+            if least > free {
                 return Err(failure);
             }
             // One piece leaves no gaps between tensors.
@@ -273,6 +279,18 @@ impl Loader {
             _ => Failure::from(error),
         })
     }
+}
+
+/// Returns the size of the weights in an adapter's folder.
+fn weight_bytes(folder: &Path) -> std::io::Result<ByteSize> {
+    let mut bytes = 0;
+    for entry in folder.read_dir()? {
+        let path = entry?.path();
+        if path.file_stem().is_some_and(|it| it == "adapter_model") {
+            bytes += path.metadata()?.len();
+        }
+    }
+    Ok(ByteSize(bytes))
 }
 
 fn out_of_memory(
