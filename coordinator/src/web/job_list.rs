@@ -88,7 +88,7 @@ enum Group {
     WithoutValue,
 }
 
-/// What decides a job's place in a list.
+/// Sort key of a job in a list.
 struct Place {
     group: Group,
     key: Option<Key>,
