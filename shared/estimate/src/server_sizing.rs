@@ -73,6 +73,27 @@ impl ServerSizing {
         estimate_serving(model, self.storage, limits, 0, Device::Cuda)
     }
 
+    /// Returns the memory that the model, the cache and the largest pass take. The driver's context has
+    /// taken its part of a GPU before the free memory is measured.
+    #[must_use]
+    pub fn tensor_bytes(&self, model: &ModelSpec, limits: &DecodeLimits) -> ByteSize {
+        let need = self.need_at_start(model, limits);
+        ByteSize(need.total().0 - need.runtime.0)
+    }
+
+    /// Returns the memory for adapters on a GPU with `free` memory; `None` if the [`Self::tensor_bytes`]
+    /// and the adapter that is always `served` do not fit.
+    #[must_use]
+    pub fn adapter_memory(
+        &self,
+        tensors: ByteSize,
+        served: ByteSize,
+        free: ByteSize,
+    ) -> Option<ByteSize> {
+        let left = free.0.checked_sub(tensors.0).filter(|left| *left >= served.0)?;
+        Some(self.adapter_bytes.min(ByteSize(left)))
+    }
+
     /// Replaces the sizes that are given.
     fn over(&self, limits: DecodeLimits) -> DecodeLimits {
         DecodeLimits {

@@ -206,3 +206,13 @@ fn feed_forward_targets_are_told_from_those_of_any_mixer() {
         assert!(mixer.contains(&"q_proj".into()), "{name}");
     }
 }
+
+#[test]
+fn adapters_get_what_the_tensors_of_a_server_leave() {
+    let sizing = ServerSizing { adapter_bytes: ByteSize(30), ..ServerSizing::default() };
+    let share = |served, free| {
+        sizing.adapter_memory(ByteSize(100), ByteSize(served), ByteSize(free)).map(|it| it.0)
+    };
+    assert_eq!([share(0, 99), share(0, 100), share(0, 200)], [None, Some(0), Some(30)]);
+    assert_eq!([share(10, 109), share(10, 110)], [None, Some(10)]);
+}

@@ -246,19 +246,15 @@ impl Loader {
         let (mut too_large, mut for_adapters) = (None, self.limits.adapter_memory);
         if let Some(free) = ops.free_memory()? {
             limits = sizing.on_gpu(spec, free);
-            let need = sizing.need_at_start(spec, &limits);
-            // The driver's context has taken its part of the GPU already.
-            let tensors = ByteSize(need.total().0 - need.runtime.0);
+            let tensors = sizing.tensor_bytes(spec, &limits);
             let least = ByteSize(tensors.0 + self.adapter_bytes.0);
             let failure = out_of_memory(&limits, least, free, quantization);
-            // The model and the cache alone may fit, but a long prompt would then fail.
-            if least > free {
+            let Some(left) = sizing.adapter_memory(tensors, self.adapter_bytes, free) else {
                 return Err(failure);
-            }
+            };
+            for_adapters = left;
             // One piece leaves no gaps between tensors.
-            ops.preallocate(need.total().0)?;
-            // Adapters must not take the memory of that pass either.
-            for_adapters = for_adapters.min(ByteSize(free.0 - tensors.0));
+            ops.preallocate(sizing.need_at_start(spec, &limits).total().0)?;
             too_large = Some(failure);
             let DecodeLimits { cache_tokens, sequences, .. } = limits;
             self.output.note(&format!(
