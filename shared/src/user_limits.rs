@@ -99,6 +99,12 @@ impl LimitsView {
         let listed = self.users.iter().find(|row| row.user == user).cloned();
         listed.unwrap_or_else(|| UserLimits { user: user.into(), ..UserLimits::default() })
     }
+
+    /// Returns the limits in force for a user.
+    #[must_use]
+    pub fn in_force(&self, user: &str) -> Limits {
+        self.of(user).own.in_force(self.default)
+    }
 }
 
 /// Own limits of a user, and the GPUs that count towards them.

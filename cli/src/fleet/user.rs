@@ -23,7 +23,7 @@ pub(crate) async fn named_or_own(
 /// Returns the limits in force for the `named` user, or else for the caller.
 pub(super) async fn limits_of(client: &Client, named: Option<&str>) -> Result<Limits, ClientError> {
     let (user, limits) = tokio::try_join!(named_or_own(client, named), Box::pin(client.limits()))?;
-    Ok(limits.of(&user).own.in_force(limits.default))
+    Ok(limits.in_force(&user))
 }
 
 /// Returns whether work of `owner` is another user's for a caller without a token. With a token, the

@@ -54,8 +54,7 @@ impl CredentialSource {
 impl Identity {
     /// Returns the limits in force and the GPUs in use.
     fn own(&self) -> (Limits, u32) {
-        let row = self.limits.of(&self.user);
-        (row.own.in_force(self.limits.default), row.gpus_in_use)
+        (self.limits.in_force(&self.user), self.limits.of(&self.user).gpus_in_use)
     }
 }
 

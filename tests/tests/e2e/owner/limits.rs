@@ -46,6 +46,12 @@ fn a_limited_user_waits_for_a_gpu_and_keeps_the_weights_at_the_time_limit() {
     assert_eq!(stopped["stop"]["reason"], "stopped at its time limit of 1 s");
     assert!(sandbox.json(&["job", "resume", "1"]).is_none(), "its priority is above the limit");
     json_of(&sandbox, "limits set --user ann --max-gpus 0");
+    let says_no_gpus = |user: &str| {
+        let plan = sandbox.cli(&["submit", "short.yaml", "--user", user, "--dry-run"]);
+        assert!(plan.status.success(), "{plan:?}");
+        String::from_utf8_lossy(&plan.stdout).contains("the user's limit of GPUs is 0")
+    };
+    assert_eq!(["ann", "bob"].map(says_no_gpus), [true, false], "a dry run has its user's limit");
     json_of(&sandbox, "job resume 1 --priority 1");
 
     let usage = json_of(&sandbox, "usage");

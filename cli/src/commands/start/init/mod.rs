@@ -127,10 +127,10 @@ pub(crate) struct Init {
     vram: Option<ByteSize>,
     /// Add a sweep of four to eight trials, spread evenly over a range of learning rates
     ///
-    /// There is one trial for each GPU that fits the recipe. The trials are stratified. Eight range
-    /// from a tenth of the recipe's learning rate to ten times it, and four from about a third to three
-    /// times. If the recipe gains by `use_idle_gpus`, only the best trial continues after a third of
-    /// the steps, unless the answers are labels.
+    /// There is one trial for each GPU that fits the recipe, up to your limit of GPUs. The trials are
+    /// stratified. Eight range from a tenth of the recipe's learning rate to ten times it, and four
+    /// from about a third to three times. If the recipe gains by `use_idle_gpus`, only the best trial
+    /// continues after a third of the steps, unless the answers are labels.
     #[arg(long)]
     sweep: bool,
     /// With --sweep: begin with only three rates, and add more while an outer one wins
