@@ -68,6 +68,7 @@ pub mod result_filter;
 mod result_scores;
 mod reward_model;
 pub mod reward_permissions;
+pub mod safe_text;
 mod samples;
 mod saved;
 pub mod score_marks;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::compare::columns::metric_columns;
 use fleetune_scheduler::compare::study::Study;
+use fleetune_scheduler::compare::value_texts::{MISSING, value_text};
 use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::registry::Alias;
@@ -16,10 +17,9 @@ use serde_json::{Map, Value};
 use super::jobs::short_name;
 use super::labels::ends_apart;
 use super::phase::phase_colour;
-use super::short_table::ShortTable;
+use super::short_table::short_table;
 use super::table::Field;
 use super::text::wrapped;
-use super::value_texts::{MISSING, value_text};
 use super::{Colour, Section, Show, Style, Table, sanitize_line, shortened, to_json};
 
 /// Maximum length of a recipe's value in a cell.
@@ -68,7 +68,7 @@ impl Show for ComparisonReport<'_> {
             tables.push(groups(comparison, style));
         }
         if self.has_tests() && (study.has_seeds() || !study.baselines.is_empty()) {
-            tables.push(ShortTable::of(study).text(style));
+            tables.push(short_table(study, style));
         }
         self.page(tables, &notes(comparison, &omitted), style)
     }
@@ -78,7 +78,7 @@ impl Show for ComparisonReport<'_> {
             return self.table(style);
         }
         let (table, direction) = match self.has_tests() {
-            true => (ShortTable::of(self.study).text(style), None),
+            true => (short_table(self.study, style), None),
             false => (
                 groups(self.comparison, style),
                 (self.comparison.is_ranked())

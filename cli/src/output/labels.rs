@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_scheduler::compare::value_texts::{count_different, in_one_notation, value_text};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::trial_label::{SEED, trial_labels};
 use serde_json::Value;
 
 use super::text::width_of;
-use super::value_texts::{count_different, in_one_notation, value_text};
 use super::{Wording, sanitize_line};
 
 /// Customary short forms of keys. Any other long key gets its initials.

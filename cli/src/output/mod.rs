@@ -57,9 +57,7 @@ pub(crate) mod time;
 mod trained;
 mod typed_value;
 mod usage;
-mod value_texts;
 mod verbosity;
-mod wording;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -92,6 +90,8 @@ pub(crate) use durations::Durations;
 pub(crate) use estimate::{EstimateReport, Estimates, Int8Report, Offloaded, Placed};
 pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use fleetune_card::yaml_line;
+pub(crate) use fleetune_scheduler::compare::value_texts::value_text;
+pub(crate) use fleetune_scheduler::compare::wording::Wording;
 pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use idle_gpus::{attempts_may_overlap, generates_in_parts};
@@ -121,7 +121,7 @@ pub(crate) use recipe::JobRecipe;
 pub(crate) use removal::{JobGroups, JobMarks, Removed, removed_part};
 pub(crate) use samples::{SampleDetail, SamplePacer, sample_lines};
 pub(crate) use selftest::SelftestReport;
-pub(crate) use short_table::ShortTable;
+pub(crate) use short_table::short_table;
 pub(crate) use shown_answers::shown_answers;
 pub(crate) use sparkline::sparkline;
 pub(crate) use stored::{PrunedList, StoredTable};
@@ -135,10 +135,8 @@ pub(crate) use time::{iso, local_time, now_ms, own_clock_ms, seconds, since};
 pub(crate) use trained::trained_part;
 pub(crate) use typed_value::typed_value;
 pub(crate) use usage::{UsageGroup, UsageTables};
-pub(crate) use value_texts::value_text;
 pub(crate) use verbosity::Topic;
 use verbosity::{TopicLines, Verbosity};
-pub(crate) use wording::Wording;
 
 /// Rows that one text of progress may take at a terminal.
 const LIVE_ROWS_MAX: usize = 3;

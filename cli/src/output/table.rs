@@ -6,10 +6,10 @@
 use std::ops::Range;
 
 use comfy_table::{Attribute, Cell, CellAlignment, presets};
+use fleetune_scheduler::compare::value_texts::{MISSING, in_one_notation};
 
 use super::labels::{KeyColumn, Layout, shorten, widest};
 use super::text::{width_of, wrapped};
-use super::value_texts::{MISSING, in_one_notation};
 use super::{Colour, Style};
 
 /// Table with rows of equal length.

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::output::Wording;
+use crate::output::{Output, Wording};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WordingArgs {
@@ -32,5 +32,12 @@ fn name_and_text(argument: &str) -> Result<(String, String), String> {
     match argument.split_once('=') {
         Some((name, text)) if !name.is_empty() => Ok((name.to_owned(), text.to_owned())),
         _ => Err("expected NAME=TEXT, such as `exact_match=Accuracy`".to_owned()),
+    }
+}
+
+/// Warns of the labels that have replaced nothing, once the table or the figure is made.
+pub(crate) fn warn_of_unused(wording: &Wording, output: &Output) {
+    if let Some(warning) = wording.unused_warning() {
+        output.warn(&warning);
     }
 }

@@ -7,6 +7,7 @@ use fleetune_proto::Client;
 use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_scheduler::compare::order::group_order_note;
 use fleetune_scheduler::compare::scored::{compare_scored, test_contest};
+use fleetune_scheduler::compare::short_table::ShortTable;
 use fleetune_scheduler::compare::study::Study;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs, to_csv};
 use fleetune_shared::registry::ModelRef;
@@ -15,13 +16,13 @@ use fleetune_shared::{JobId, JobLookup, JobRef};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
-use crate::commands::options::wording::WordingArgs;
+use crate::commands::options::wording::{WordingArgs, warn_of_unused};
 use crate::context::Context;
 use crate::fleet::{
     Compared, Selected, Selector, reference_unless_job, scored_jobs, scored_versions, sweep_name,
     test_differences,
 };
-use crate::output::{ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line};
+use crate::output::{ComparisonReport, Mode, Output, Wording, sanitize, sanitize_line};
 
 /// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
 ///
@@ -126,14 +127,8 @@ impl Export {
         wording: &Wording,
     ) -> Result<Vec<u8>, Failure> {
         let table = || {
-            if comparison.has_versions {
-                Ok(ShortTable::of_versions(comparison, wording))
-            } else if study.configurations.is_empty() {
-                let message = format!("no complete job has a value of `{}` yet", study.columns[0]);
-                Err(Failure::new("not_found", message))
-            } else {
-                Ok(ShortTable::worded(study, wording))
-            }
+            ShortTable::for_export(comparison, study, wording)
+                .map_err(|why| Failure::new("not_found", why))
         };
         match self {
             Self::Csv => to_csv(comparison).map_err(|error| Failure::new("io", error.to_string())),
@@ -200,7 +195,7 @@ impl Compare {
             let wording = self.wording.wording();
             let content = format.content(&comparison, &study, &wording)?;
             write_export((format, file), self.overwrite, &content, output)?;
-            wording.warn_of_unused(output);
+            warn_of_unused(&wording, output);
         }
         if export.is_none_or(|(_, file)| file != Path::new("-")) {
             comparison.jobs.truncate(self.rows(all, output.mode));

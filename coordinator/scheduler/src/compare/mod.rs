@@ -23,10 +23,13 @@ mod report;
 pub mod run;
 pub mod scored;
 mod seeds;
+pub mod short_table;
 pub mod study;
 pub mod table;
 pub(crate) mod trainings;
+pub mod value_texts;
 mod verdict;
+pub mod wording;
 
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,7 @@ use crate::fleet::{
     Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings,
     require_comparable, scratch_folder, sweep_name, warn_of_incomparable,
 };
-use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line, to_json};
+use crate::output::{Mode, Output, Show, Style, Table, sanitize_line, short_table, to_json};
 use crate::recipe::TrainedBase;
 
 impl Eval {
@@ -377,7 +377,7 @@ impl Show for ScoreTable {
         }
         let mut parts = vec![table.text("nothing measured")];
         if !study.configurations.is_empty() || !study.baselines.is_empty() {
-            parts.push(ShortTable::of(&study).text(style));
+            parts.push(short_table(&study, style));
         }
         parts.join("\n\n")
     }
@@ -386,7 +386,7 @@ impl Show for ScoreTable {
     fn brief(&self, style: Style) -> String {
         let study = self.study(&self.metrics());
         if study.has_seeds() && self.rows.iter().all(|row| !row.scores.is_empty()) {
-            ShortTable::of(&study).text(style)
+            short_table(&study, style)
         } else {
             self.table(style)
         }

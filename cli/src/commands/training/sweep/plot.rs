@@ -12,7 +12,7 @@ use fleetune_shared::view_query::Importances;
 use super::table_with;
 use crate::Failure;
 use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
-use crate::commands::options::wording::WordingArgs;
+use crate::commands::options::wording::{WordingArgs, warn_of_unused};
 use crate::fleet::Compared;
 use crate::output::{Output, sanitize_line, sweep_curve};
 use crate::plot::{self, Picture, TrialCurve};
@@ -77,7 +77,7 @@ impl Plot {
         let wording = self.wording.wording();
         let picture = plot::study(&study, key, &wording)
             .map_err(|why| Failure::usage(&sanitize_line(&format!("--against: {why}"))))?;
-        wording.warn_of_unused(output);
+        warn_of_unused(&wording, output);
         let omissions = study.omissions(&compared.comparison);
         for warning in compared.warnings_brief.iter().chain(&omissions) {
             output.warn(&sanitize_line(warning));
@@ -120,6 +120,6 @@ async fn overview(
         |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
     let wording = wording.wording();
     let picture = plot::sweep(sweep, &curves, is_pruned, &wording);
-    wording.warn_of_unused(output);
+    warn_of_unused(&wording, output);
     Ok(picture)
 }

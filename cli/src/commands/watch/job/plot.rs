@@ -8,7 +8,7 @@ use fleetune_shared::view::JobSummary;
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
-use crate::commands::options::wording::WordingArgs;
+use crate::commands::options::wording::{WordingArgs, warn_of_unused};
 use crate::context::Context;
 use crate::output::job_labels;
 use crate::plot::{self, JobCurves};
@@ -59,7 +59,7 @@ impl Plot {
         }
         let picture = plot::jobs(&curves, &wording);
         file.write_in_place(&context.output, || plot::write(&picture, &self.out))?;
-        wording.warn_of_unused(&context.output);
+        warn_of_unused(&wording, &context.output);
         context.output.note(&format!("wrote {}", self.out.display()));
         Ok(())
     }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::safe_text::sanitize_line;
 use serde_json::Value;
 
-use super::sanitize_line;
-
-pub(super) const MISSING: &str = "–";
+/// Text of a cell without a value.
+pub const MISSING: &str = "–";
 
 /// Formats a recipe's value. A number has at most four significant digits.
-pub(crate) fn value_text(value: &Value) -> String {
+#[must_use]
+pub fn value_text(value: &Value) -> String {
     match value {
         Value::Null => MISSING.to_owned(),
         Value::String(text) => sanitize_line(text),
@@ -24,7 +25,8 @@ pub(crate) fn value_text(value: &Value) -> String {
 }
 
 /// Writes all numbers between -1 and 1 with an exponent if one has it, so that `1e-3` stands beside `1e-4`.
-pub(super) fn in_one_notation(texts: Vec<String>) -> Vec<String> {
+#[must_use]
+pub fn in_one_notation(texts: Vec<String>) -> Vec<String> {
     let fraction =
         |text: &String| text.parse::<f64>().ok().filter(|it| *it != 0.0 && it.abs() < 1.0);
     let written =
@@ -36,6 +38,8 @@ pub(super) fn in_one_notation(texts: Vec<String>) -> Vec<String> {
     if count_different(&even) == count_different(&texts) { even } else { texts }
 }
 
-pub(super) fn count_different(texts: &[String]) -> usize {
+/// Counts the texts, and equal ones once.
+#[must_use]
+pub fn count_different(texts: &[String]) -> usize {
     BTreeSet::from_iter(texts).len()
 }

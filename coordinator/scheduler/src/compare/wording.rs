@@ -3,25 +3,28 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::compare::study::Baseline;
+use fleetune_shared::safe_text::{sanitize_line, shortened};
 
+use super::study::Baseline;
 use super::value_texts::in_one_notation;
-use super::{Output, sanitize_line, shortened};
 
 /// Most names that the warning about a label lists.
 const LISTED_MAX: usize = 20;
 
 /// Texts that replace names, and the number of decimals of scores. The default changes nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Wording {
+pub struct Wording {
     labels: BTreeMap<String, String>,
-    pub(crate) digits: Option<usize>,
+    /// Decimals of scores, if the user has chosen them.
+    pub digits: Option<usize>,
     /// The spellings of each name for which a label was sought, the usual one first.
     sought: RefCell<Vec<Vec<String>>>,
 }
 
 impl Wording {
-    pub(crate) fn of(labels: &[(impl AsRef<str>, impl AsRef<str>)], digits: Option<usize>) -> Self {
+    /// Takes pairs of a name and its label.
+    #[must_use]
+    pub fn of(labels: &[(impl AsRef<str>, impl AsRef<str>)], digits: Option<usize>) -> Self {
         let labels = labels.iter().map(|(name, text)| (name.as_ref(), text.as_ref()));
         let labels = labels.map(|(name, text)| (sanitize_line(name), sanitize_line(text)));
         Self { labels: labels.collect(), digits, sought: RefCell::default() }
@@ -29,7 +32,8 @@ impl Wording {
 
     /// Returns the label of a thing with several spellings. The last spelling that has one decides, so
     /// the most specific comes last.
-    pub(crate) fn label(&self, spellings: &[&str]) -> Option<String> {
+    #[must_use]
+    pub fn label(&self, spellings: &[&str]) -> Option<String> {
         if self.labels.is_empty() {
             return None;
         }
@@ -40,24 +44,28 @@ impl Wording {
     }
 
     /// Returns the label of a key or a heading, or else that name.
-    pub(crate) fn name(&self, name: &str) -> String {
+    #[must_use]
+    pub fn name(&self, name: &str) -> String {
         self.label(&[name]).unwrap_or_else(|| sanitize_line(name))
     }
 
     /// Returns the label of a key's value, which may be named without its folder or as `KEY:VALUE`.
-    pub(crate) fn label_of_value(&self, key: &str, value: &str) -> Option<String> {
+    #[must_use]
+    pub fn label_of_value(&self, key: &str, value: &str) -> Option<String> {
         let file = value.rsplit('/').find(|part| !part.is_empty())?;
         self.label(&[file, value, &format!("{key}:{value}")])
     }
 
     /// Returns the label of each value of a key, or else that value in the notation of the others.
-    pub(crate) fn values(&self, key: &str, values: &[String]) -> Vec<String> {
+    #[must_use]
+    pub fn values(&self, key: &str, values: &[String]) -> Vec<String> {
         let pairs = values.iter().zip(in_one_notation(values.to_vec()));
         pairs.map(|(value, even)| self.label_of_value(key, value).unwrap_or(even)).collect()
     }
 
     /// Returns the heading of a score such as `acc@test.csv`. If it `is_only_set`, the test set has no name.
-    pub(crate) fn score(&self, column: &str, is_only_set: bool) -> String {
+    #[must_use]
+    pub fn score(&self, column: &str, is_only_set: bool) -> String {
         let Some((score, set)) = column.split_once('@') else {
             let short = column.strip_prefix("eval_").unwrap_or(column);
             return self.label(&[short, column]).unwrap_or_else(|| sanitize_line(column));
@@ -71,18 +79,14 @@ impl Wording {
     }
 
     /// Returns the name of a baseline. Its marks stay, whatever its label is.
-    pub(crate) fn baseline(&self, baseline: &Baseline) -> String {
+    #[must_use]
+    pub fn baseline(&self, baseline: &Baseline) -> String {
         sanitize_line(&Baseline { name: self.name(&baseline.name), ..baseline.clone() }.label())
     }
 
-    /// Warns of the labels that have replaced nothing, once the table or the figure is made.
-    pub(crate) fn warn_of_unused(&self, output: &Output) {
-        if let Some(warning) = self.unused_warning() {
-            output.warn(&warning);
-        }
-    }
-
-    fn unused_warning(&self) -> Option<String> {
+    /// Returns a warning about the labels that have replaced nothing, once the table or the figure is made.
+    #[must_use]
+    pub fn unused_warning(&self) -> Option<String> {
         let sought = self.sought.borrow();
         let known = BTreeSet::from_iter(sought.iter().flatten());
         let unused = Vec::from_iter(self.labels.keys().filter(|it| !known.contains(it)).cloned());
