@@ -29,6 +29,8 @@ const ITERATIONS: &str = "max_tool_calling_iterations";
 const PROBABILITY: &str = "probability";
 /// Option that counts as a part of the token limit, and so concerns no likelihood.
 pub const LIMIT_FOLLOWS: &str = "limit_follows_answers";
+/// Option for rows from which no client has chosen the test split. It changes no score.
+pub const REFUSES_SPLITS: &str = "refuses_splits";
 /// File in the result of a job that has this option, although no row can raise its limit. The command line leaves the
 /// option out for such rows, but the coordinator reads none.
 pub const FIXED_LIMIT_FILE: &str = "fixed_limit.json";
@@ -163,7 +165,8 @@ impl JobEvaluation {
         match (EvalFile::of_data(file.name.as_str()), serde_json::from_slice(content)) {
             (Some(EvalFile::Options), Ok(Value::Object(mut options))) => {
                 self.limit_follows = options.shift_remove(LIMIT_FOLLOWS).is_some();
-                let is_shorter = options.shift_remove(PROBABILITY).is_some() || self.limit_follows;
+                let removed = [PROBABILITY, REFUSES_SPLITS].map(|key| options.shift_remove(key));
+                let is_shorter = removed.iter().any(Option::is_some) || self.limit_follows;
                 let plain = is_shorter.then(|| json!(options).to_string());
                 options.retain(|_, value| !value.is_null() && *value != json!({}));
                 if let Some(plain) = plain {
@@ -247,6 +250,13 @@ impl JobEvaluation {
         self.hashes(is_of_rows) == other.hashes(is_of_rows)
             && choice(self).is_some()
             && choice(self) == choice(other)
+    }
+
+    /// Returns whether it is known to read all rows of its files, without an option for their format.
+    #[must_use]
+    pub fn reads_files_whole(&self) -> bool {
+        let keys = ["limit", "sample", "encoding", "quoting", "sample_by"];
+        self.options.as_ref().is_some_and(|it| !keys.iter().any(|key| it.contains_key(*key)))
     }
 
     /// Returns the conditions of a score, by its name in `fleetune eval`.

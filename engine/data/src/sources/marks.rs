@@ -1,6 +1,7 @@
 //! Splits within what `datasets` reads as one: those that a column marks, and those of files such as `trainset.csv`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use fleetune_spec::{Notice, progress};
 use serde_json::{Map, Value};
@@ -77,6 +78,23 @@ impl SplitColumn {
             self.name, KEYWORDS[split][0]
         ))
     }
+}
+
+/// Refuses a file that is to be one test, if a column marks some of its rows for training.
+///
+/// # Errors
+/// For such a file, and one that cannot be read.
+pub fn refuse_marked_splits(reader: &mut RowFiles, path: &Path) -> Result<(), BasicError> {
+    let mut columns = SplitColumns::default();
+    reader.for_each_row(path, |row| {
+        columns.add(&row.columns);
+        Ok(if columns.is_settled(None) { Next::Stop } else { Next::Row })
+    })?;
+    let Some(name) = columns.marking() else { return Ok(()) };
+    Err(BasicError::input(format!(
+        "the column `{name}` marks some rows of the file for training; send only the rows of the \
+         test, or let `fleetune eval --fleet` choose them"
+    )))
 }
 
 /// Returns the split of each file, if the `names` show both training files and others. A file without a

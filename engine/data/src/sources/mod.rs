@@ -35,6 +35,7 @@ pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 use formats::is_markdown;
 use marks::SplitColumn;
+pub use marks::refuse_marked_splits;
 pub use slice::joined;
 pub(crate) use slice::recoded;
 pub use split_spec::SplitSpec;

@@ -79,6 +79,9 @@ pub struct EvalOptions {
     /// Whether a row whose expected answer exceeds the order's token limit gets a higher one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub limit_follows_answers: bool,
+    /// Whether a file is refused if a column marks some of its rows for training and others for a test.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_splits: bool,
     /// Whether rows that the weights were trained on are measured too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_trained_rows: bool,

@@ -12,6 +12,7 @@ use fleetune_data::format::checks::splits::SplitColumns;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_data::sets::mixture::sample;
 use fleetune_data::sets::overlap::RowIds;
+use fleetune_data::sources::refuse_marked_splits;
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::recipe::Prompting;
@@ -219,6 +220,9 @@ impl TaskSet {
         options: &EvalOptions,
         trained: BTreeSet<usize>,
     ) -> Result<Self> {
+        if options.refuses_splits {
+            refuse_marked_splits(&mut file_options(options).reader()?, path)?;
+        }
         let finds_questions = options.defaults().finds_questions_of_pairs;
         let rows = if finds_questions { rows } else { rows.with_standard_questions() };
         // They are training rows, so the class names of the measured file do not apply to them.
