@@ -130,6 +130,14 @@ async function testEarlyScore(tools, { good, data }) {
   fleetune(["job", "stop", id, "--keep", "latest", "--wait"]);
   await visit(`/jobs/${id}`, "#origin a");
   check("the score of a checkpoint is not that of the result", (await page.$(".tested")) === null);
+
+  const evaluate = (tokens) => fleetune(["eval", id, "--fleet", "--data", data, "--max-new-tokens", tokens, "--wait"]);
+  ["2", "3"].forEach(evaluate);
+  const [newest] = fleetune(["job", "list", "--all"]).toSorted((a, b) => b.id - a.id);
+  await visit(`/jobs/${id}`, ".tested");
+  const scores = await page.$$eval(".tested", (all) => all.map((it) => it.textContent));
+  const isReplaced = scores.length === 1 && scores[0].includes(`job ${newest.id}`);
+  check("a repeated evaluation replaces a job's score", isReplaced, scores.join());
 }
 
 async function testPipeline(tools) {
@@ -164,11 +172,12 @@ async function testDoubleClick(tools, job) {
   check("several clicks submit one job", count() === before + 1);
 }
 
-/** Loses the replies to the changes of a page, until it has `window.isMended`. */
+/** Loses the replies to the changes of a page, until it has `window.isMended`. With `window.isStale`, a sweep gets no news. */
 const loseReplies = (page) =>
   page.evaluate(() => {
     const fetchReal = window.fetch;
     window.fetch = async (path, options) => {
+      if (window.isStale && options.method !== "POST" && path.startsWith("/api/sweeps/")) return new Promise(() => {});
       const reply = await fetchReal(path, options);
       if (options.method === "POST" && !window.isMended) throw new TypeError("lost");
       return reply;
@@ -202,6 +211,23 @@ async function testLostReply(tools, sweep) {
   await press("dialog .primary");
   await shows("#notice", /4 more trials/);
   check("an extension after one that the view has shown is a new one", allowed() === before + 12, `${allowed()}`);
+
+  await shows(".head .muted", new RegExp(`of ${before + 12} trials`));
+  await page.evaluate("window.isMended = false; window.isStale = true");
+  await press("#extend");
+  await press("dialog .primary");
+  await wait("the fourth extension", () => allowed() === before + 16);
+  await press('dialog [value="no"]');
+  await shows("#notice", /^Abandoned/);
+  await page.evaluate("window.isMended = true");
+  await press("#extend");
+  await press("dialog .primary");
+  await shows("#notice", /4 more trials/);
+  check(
+    "an extension before the view shows the last one is the same change",
+    allowed() === before + 16,
+    `${allowed()}`,
+  );
 }
 
 /** Loses the reply to a pause. The command line resumes the sweep, and the page pauses it again. */

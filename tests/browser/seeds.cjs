@@ -1,4 +1,6 @@
 // Trains two configurations with two seeds each, and tests their names, curves and tables.
+const fs = require("node:fs");
+const path = require("node:path");
 const { userOf } = require("./fleet.cjs");
 
 const MARKUP = "<img src=x>";
@@ -45,7 +47,25 @@ async function testScores({ page, check, text }, { columns: [main], configuratio
   check("values stay text", !(await page.$("#main img")) && (await text("#study .value")).includes(MARKUP));
 }
 
-async function test(tools, sweep) {
+/** Checks the exports of the sweep's open page, and that it shows a new evaluation of the base alone. */
+async function testExports({ page, fleetune, folder, check, wait }, sweep, data) {
+  const download = (format) => page.$eval(`#study-${format}`, async (link) => (await fetch(link.href)).text());
+  for (const format of ["markdown", "latex"]) {
+    const file = path.join(folder, `study.${format}`);
+    fleetune(["compare", "--sweep", sweep, `--${format}`, file]);
+    check(`the page exports the command's ${format}`, (await download(format)) === fs.readFileSync(file, "utf8"));
+  }
+  const csv = await download("csv");
+  check("the study's CSV has the baselines", csv.includes(MARKUP) && /^commonest answer,/m.test(csv), csv);
+
+  const baselines = async () => (await page.$$("#study .baseline")).length;
+  const [before, [{ job }]] = [await baselines(), fleetune(["sweep", "show", sweep]).trials];
+  fleetune(["eval", `base:${job}`, "--fleet", "--data", data, "--max-new-tokens", "3", "--wait"]);
+  await wait("a further baseline", async () => (await baselines()) > before);
+  check("an open sweep shows a new evaluation of its base", true);
+}
+
+async function test(tools, sweep, data) {
   const { page, fleetune, check } = tools;
   const { text, visit } = userOf(page, tools);
   const { groups, study } = fleetune(["compare", "--sweep", sweep]);
@@ -72,6 +92,9 @@ async function test(tools, sweep) {
   const count = async (label) => (await page.$$(`[data-label="${label}"]:not(:empty)`)).length;
   const counts = [await count("eval_loss"), await count("test loss")].join();
   check("so they do in the list of jobs", counts === "4,4", counts);
+
+  await visit(`/sweeps/${sweep}`, "#study table");
+  await testExports(tools, sweep, data);
 }
 
 module.exports = { prepare, test };

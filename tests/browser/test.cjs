@@ -12,6 +12,7 @@ const groups = require("./groups.cjs");
 const live = require("./live.cjs");
 const models = require("./models.cjs");
 const manual = require("./pictures.cjs");
+const results = require("./results.cjs");
 const seeds = require("./seeds.cjs");
 
 const root = path.resolve(__dirname, "../..");
@@ -221,7 +222,7 @@ async function main() {
   const viewer = await open();
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
-  await seeds.test({ page, base, fleetune, check, wait }, seeded);
+  await seeds.test({ page, base, folder, fleetune, check, wait }, seeded, study.data);
   await models.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, registered, study.data);
   const tools = { page, viewer, base, fleetune, recipe, folder, check, wait };
   await fleet.test(tools);
@@ -369,6 +370,7 @@ async function main() {
   await signIn(second, fleetune(["token", "create", "--user", "sam"]).token);
   Object.assign(tools, { second, expectErrors: (text) => { expected = text; } });
   await live.test(tools, { study, done, sweep });
+  await results.test(tools, { study, done });
 
   expected = "ERR_";
   await live.testOutage(tools, registered, { stop: () => coordinator.kill("SIGKILL"), start: () => start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]) });

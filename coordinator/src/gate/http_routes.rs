@@ -193,7 +193,17 @@ its `jobs` and its `column`; `differences` has those of right answers.
 `columns` names the metrics in the order of the table.
 `warnings_brief` has the comparison's warnings, with one for all differences within the noise.
 `result_warnings` has [the warnings about each result](evaluation.md#the-check-of-a-result) by its job, for the first 200 jobs.
+`study_warnings` names the jobs and the scores that the `study` leaves out.
 The second route returns the table as CSV.",
+        },
+        RouteRow {
+            heading: "Export the table of a study",
+            routes: &["GET /api/compare/study"],
+            rule: read("compare jobs"),
+            text: "\
+The query is that of a comparison, with `format`, which is `csv` (the default), `markdown` or `latex`.
+The reply is [the table of configurations and baselines](../train/compare.md#export-the-table) as a file.
+In CSV, a score has all digits, and NAME_std and NAME_n beside it.",
         },
         RouteRow {
             heading: "List bookings",
@@ -211,6 +221,7 @@ Times are in milliseconds, under keys that end with `_ms`, and `location` has `h
 The reply has the `jobs` with a stored result, newest first: yours, or all for an admin.
 Each job has a `result_kind`, and `total` counts the jobs on all pages.
 `result_warnings` is as in a comparison.
+`evaluated_rows` has the `job`, the `user` and the file's `name` of the page's newest evaluation of each set of rows.
 The query takes these keys:
 
 - `shared`: with `true`, also the results that other users have shared with you.
@@ -238,7 +249,7 @@ If `comparable` is `false`, the sweep has no winner, and `ranked` has the trials
 Each trial of `sweep` also has `status`, its word in tables.
 For its owner and admins, `settings` has `priority`, `max_concurrent` and `least_extension`.
 That is the fewest trials by which the sweep can be extended now, or `null`.
-`tests_ended` counts the ended evaluations of the trials that you may read.",
+`tests_ended` counts the ended evaluations of the trials that you may read, and those of their base alone.",
         },
         RouteRow {
             heading: "List pipelines",
@@ -384,6 +395,15 @@ The reply has the name in `stopped`, and comes before the trials have ended.",
 It does what [`pipeline stop`](cli.md#fleetune-pipeline-stop) does, and replies as for a sweep.",
         },
         RouteRow {
+            heading: "Evaluate a result",
+            routes: &["POST /api/jobs/{id}/evaluations"],
+            rule: SUBMIT,
+            text: "\
+This route evaluates the result of a training, and for an adapter also its base.
+The body, the query and the reply are [as for versions](#evaluate-versions), without `versions`.
+The route refuses a merge, and a training with tools, images, plain text or scorers as it does such a version.",
+        },
+        RouteRow {
             heading: "Ask results a question",
             routes: &["POST /api/answers"],
             rule: SUBMIT,
@@ -456,10 +476,13 @@ The reply is the model after the change.",
             rule: SUBMIT,
             text: "\
 The body is a file of rows, of at most 2 MiB.
+It is refused if a column marks some of its rows for training.
 The query takes these keys:
 
 - `versions`: one number, or two with a comma.
 - `file`: the name of the file, such as `test.csv`. Its extension tells the format. `.txt` and `.md` are refused.
+- `rows_of`: in place of `file` and the body, the number of an evaluation job whose rows are used again, without its settings.
+    That job must have read its whole file, without options for the format.
 - `scorers`: names of built-in scorers, with commas. A version that was trained with scorers needs it.
 - `max_new_tokens`: an optional limit, as in `eval`.
 
@@ -482,7 +505,8 @@ The body has these keys:
     The `tests` of a version name its jobs, and [a request makes new ones](registry.md#promote-over-http).
     An optional `goal` has the name of a `score` and its `direction`, which is `minimize` or `maximize`.
 
-The reply is [the promotion](json.md#a-promotion), also if its `outcome` is `rejected`.",
+The reply is [the promotion](json.md#a-promotion), also if its `outcome` is `rejected`.
+Its `evidence` has a line of text for each test.",
         },
     ],
 };
@@ -583,6 +607,14 @@ The reply is the file, byte for byte, with its BLAKE3 hash as `ETag` and the com
 The route honours `HEAD`, one `Range`, `If-Range` and `If-None-Match`.
 Files are sent as attachments of the type `application/octet-stream`, so that no browser shows
 them as a page of the fleet.",
+        },
+        RouteRow {
+            heading: "Download a whole repository",
+            routes: &["GET /api/models/{owner}/{repo}/archive/{revision}"],
+            rule: DOWNLOAD,
+            text: "\
+The reply is a tar archive with all files of the repository in one folder, such as `jobs-12`.
+The hub itself has no such route.",
         },
         RouteRow {
             heading: "Describe a repository",

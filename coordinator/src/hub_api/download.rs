@@ -23,6 +23,7 @@ pub const DOWNLOADS_MAX: usize = 256;
 pub const TURN_WAIT: Duration = Duration::from_secs(4);
 
 /// Downloads under way.
+#[derive(Clone)]
 pub(super) struct Downloads {
     coordinator: Arc<Coordinator>,
     turns: Arc<Semaphore>,
@@ -84,7 +85,7 @@ impl Downloads {
     }
 
     /// Streams verified chunks. A chunk that is damaged on all members breaks the reply off.
-    async fn body(&self, blob: BlobHash, range: Range<u64>) -> Result<Body, Error> {
+    pub(super) async fn body(&self, blob: BlobHash, range: Range<u64>) -> Result<Body, Error> {
         let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.turns).acquire_owned()).await;
         let turn = turn.ok().and_then(Result::ok).ok_or(Error::Busy)?;
         let part = (range.start, range.end - range.start);

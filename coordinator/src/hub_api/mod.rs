@@ -7,6 +7,7 @@
 //!
 //! No route redirects: clients would send their token to the other host.
 
+mod archive;
 mod card;
 pub(crate) mod commits;
 pub(crate) mod download;

@@ -17,6 +17,7 @@ use fleetune_shared::ArtifactFile;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::archive;
 use super::card::Described;
 use super::commits::{Commits, keep_on_others, read};
 use super::download::Downloads;
@@ -46,6 +47,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/models/{owner}/{repo}/revision/{revision}", get(info))
         .route("/api/models/{owner}/{repo}/tree/{revision}", get(tree))
         .route("/api/models/{owner}/{repo}/tree/{revision}/{*path}", get(tree))
+        .route("/api/models/{owner}/{repo}/archive/{revision}", get(whole))
         .route("/{owner}/{repo}/resolve/{revision}/{*path}", get(resolve))
         .layer(middleware::from_fn(add_security_headers))
         .with_state(Arc::new(Hub { coordinator, commits: Commits::default(), downloads }))
@@ -199,4 +201,15 @@ async fn resolve(
 ) -> Reply<Response> {
     let (_, commit) = hub.find(caller, &place).await?;
     hub.downloads.reply(&commit, &place.path, &method, &headers).await
+}
+
+async fn whole(
+    State(hub): State<Arc<Hub>>,
+    Extension(caller): Extension<Caller>,
+    Path(place): Path<Place>,
+) -> Reply<Response> {
+    let (_, files) = hub.find(caller, &place).await?;
+    let mut words = vec![place.owner.as_str(), &place.repo];
+    words.extend(place.revision.as_deref().filter(|it| *it != "main"));
+    Ok(archive::reply(hub.downloads.clone(), &files, &words, hub.coordinator.clock.now_ms())?)
 }

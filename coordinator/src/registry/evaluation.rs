@@ -1,7 +1,8 @@
-//! The job that evaluates a version on rows that were sent over HTTP. Its answers are for [`super::promotion`].
+//! The weights that are evaluated on rows that were sent over HTTP. The answers of a version are for
+//! [`super::promotion`].
 //!
-//! The coordinator reads no rows and gets no code here. So it refuses a version whose test needs tools or images,
-//! or depends on how its training has read plain text.
+//! The coordinator reads no rows and gets no code here. So it refuses weights whose test needs tools or images,
+//! or depends on how their training has read plain text.
 
 use std::sync::Arc;
 
@@ -13,13 +14,16 @@ use fleetune_scheduler::state::registry::Registry;
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{Packing, RecipeKeys};
-use fleetune_shared::registry::{ModelVersion, VersionId};
+use fleetune_shared::registry::VersionId;
 use fleetune_shared::saved_prompting::SavedPrompting;
+use fleetune_shared::view::JobView;
+use fleetune_shared::{Artifact, ArtifactFile};
 use serde_json::{Value, json};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::{Caller, model_card};
+use crate::requests::Caller;
+use crate::requests::model_card::{self, TestScores};
 
 /// Returns a version as the weights of an evaluation without its base. `has_scorers` says whether the request
 /// names any.
@@ -43,26 +47,13 @@ pub(crate) async fn measured_version(
     })?;
     let card = model_card::card_of_version(coordinator, version.card.as_ref()).await?;
     let card = card.unwrap_or_default();
-    let recipe = RecipeKeys::read(&json!(card.recipe()).to_string())
-        .map_err(|why| Error::Invalid(format!("the recipe of {id}: {why}")))?;
-    if version.weights.vision.is_some() || has_tools(coordinator, &version, &recipe).await? {
-        return Err(Error::Invalid(format!(
-            "{id} was trained with tools or images, which this route cannot give it; \
-             `fleetune model promote` and `fleetune eval` can"
-        )));
-    }
-    let has_blocks = recipe.packing == Some(true) && Packing(recipe.packing_strategy).splits();
-    if recipe.sample_by.is_some() || has_blocks {
-        return Err(Error::Invalid(format!(
-            "{id} was trained on plain text or in blocks, and this route cannot read a test in the \
-             same way; `fleetune eval --fleet` can"
-        )));
-    }
-    if !has_scorers && was_scored(&card) {
-        return Err(Error::Invalid(format!(
-            "{id} was trained with scorers; name those of the test in `scorers`"
-        )));
-    }
+    let training = Training {
+        name: id.to_string(),
+        card: &card,
+        files: version.weights.own_files(),
+        keeps_tools_or_tower: version.weights.vision.is_some() || version.tools.is_some(),
+    };
+    let recipe = training.testable_recipe(coordinator, has_scorers).await?;
     Ok(MeasuredWeights {
         stored,
         quantization: version.weights.quantization,
@@ -72,19 +63,79 @@ pub(crate) async fn measured_version(
     })
 }
 
-/// Returns whether a version keeps tools, its `recipe` names some, or its prompt format has their schemas.
-async fn has_tools(
+/// Returns the result of a `job` that the caller may read, after a read barrier. `has_scorers` is as for a
+/// version.
+pub(crate) async fn testable_result<'a>(
     coordinator: &Arc<Coordinator>,
-    version: &ModelVersion,
-    recipe: &RecipeKeys,
-) -> Result<bool, Error> {
-    if version.tools.is_some() || !matches!(ToolKeys::of(recipe).settings(), Ok(None)) {
-        return Ok(true);
+    caller: &Caller,
+    job: &'a JobView,
+    has_scorers: bool,
+) -> Result<&'a Artifact, Error> {
+    let name = format!("job {}", job.id);
+    if job.files_removed_ms.is_some() {
+        return Err(Error::Invalid(format!("the files of {name} were removed")));
     }
-    let format = version.weights.own_files().iter().find(|it| it.name.as_str() == PROMPTING);
-    let Some(file) = format else { return Ok(false) };
-    SavedPrompting::has_tool_schemas(&model_card::read(coordinator, file).await?)
-        .map_err(|why| Error::Invalid(format!("{PROMPTING}: {why}")))
+    let Some(result) = job.artifact.as_ref().filter(|_| job.kind().trains()) else {
+        return Err(Error::Invalid(format!("{name} is no training with a result")));
+    };
+    let recipe = RecipeKeys::read(&job.recipe_json)
+        .map_err(|why| Error::Invalid(format!("the recipe of {name}: {why}")))?;
+    let keeps_tools_or_tower = recipe.vision.is_some();
+    let card = model_card::card(coordinator, caller, job, result, TestScores::LeftOut).await?;
+    let training = Training { name, card: &card, files: &result.files, keeps_tools_or_tower };
+    training.testable_recipe(coordinator, has_scorers).await?;
+    Ok(result)
+}
+
+/// What is known of the training of some weights.
+struct Training<'a> {
+    /// Name of the weights in messages.
+    name: String,
+    card: &'a ModelCard,
+    /// Files of the weights, without those of a base.
+    files: &'a [ArtifactFile],
+    keeps_tools_or_tower: bool,
+}
+
+impl Training<'_> {
+    /// Returns its recipe, or an error if a test needs more than rows and built-in scorers.
+    async fn testable_recipe(
+        &self,
+        coordinator: &Arc<Coordinator>,
+        has_scorers: bool,
+    ) -> Result<RecipeKeys, Error> {
+        let name = &self.name;
+        let recipe = RecipeKeys::read(&json!(self.card.recipe()).to_string())
+            .map_err(|why| Error::Invalid(format!("the recipe of {name}: {why}")))?;
+        let has_blocks = recipe.packing == Some(true) && Packing(recipe.packing_strategy).splits();
+        let why = if self.keeps_tools_or_tower || self.has_tools(coordinator, &recipe).await? {
+            "with tools or images, which this route cannot give it; `fleetune model promote` and \
+             `fleetune eval` can"
+        } else if recipe.sample_by.is_some() || has_blocks {
+            "on plain text or in blocks, and this route cannot read a test in the same way; \
+             `fleetune eval --fleet` can"
+        } else if !has_scorers && was_scored(self.card) {
+            "with scorers; name those of the test in `scorers`"
+        } else {
+            return Ok(recipe);
+        };
+        Err(Error::Invalid(format!("{name} was trained {why}")))
+    }
+
+    /// Returns whether its `recipe` names tools, or its prompt format has their schemas.
+    async fn has_tools(
+        &self,
+        coordinator: &Arc<Coordinator>,
+        recipe: &RecipeKeys,
+    ) -> Result<bool, Error> {
+        if !matches!(ToolKeys::of(recipe).settings(), Ok(None)) {
+            return Ok(true);
+        }
+        let format = self.files.iter().find(|it| it.name.as_str() == PROMPTING);
+        let Some(file) = format else { return Ok(false) };
+        SavedPrompting::has_tool_schemas(&model_card::read(coordinator, file).await?)
+            .map_err(|why| Error::Invalid(format!("{PROMPTING}: {why}")))
+    }
 }
 
 /// Returns whether the training that decides how a result is evaluated has scorers.

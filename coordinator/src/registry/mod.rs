@@ -23,7 +23,7 @@ mod views;
 
 pub(crate) use changes::{remove, set_alias, transfer};
 pub use draft::CARD_BYTES_MAX;
-pub(crate) use evaluation::measured_version;
+pub(crate) use evaluation::{measured_version, testable_result};
 pub(crate) use promotion::promote;
 pub(crate) use register::register;
 pub(crate) use views::{list, model, version};

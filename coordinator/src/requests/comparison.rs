@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_blobs::BlobStore;
-use fleetune_scheduler::compare::baselines::{BaselineFiles, baseline_files, is_baseline_job};
+use fleetune_scheduler::compare::baselines::{BaselineFiles, baseline_files, baseline_jobs};
 use fleetune_scheduler::compare::comparable::{EvaluationJob, evaluation_warnings};
 use fleetune_scheduler::compare::order::follow_sweep;
 use fleetune_scheduler::compare::run::WholeRun;
@@ -98,10 +98,9 @@ pub(crate) fn baselines(
     if runs.iter().all(|run| run.evaluations.is_empty()) {
         return Vec::new();
     }
-    let (is_wanted, mut contents) = (is_baseline_job(runs), Contents::new());
-    let users = BTreeSet::from_iter(runs.iter().map(|run| &run.job.user));
-    let jobs = views.state().jobs().filter(|job| is_wanted(job) && users.contains(&job.spec.user));
-    let jobs = jobs.filter_map(|job| views.job(job.id));
+    let mut contents = Contents::new();
+    let jobs = baseline_jobs(views.state(), runs.iter().map(|run| run.job.id));
+    let jobs = jobs.into_iter().filter_map(|id| views.job(id));
     let of_bases = jobs.map(|job| with_settings(&views.coordinator.blobs, &mut contents, job));
     baseline_files(runs, comparison, &Vec::from_iter(of_bases))
 }

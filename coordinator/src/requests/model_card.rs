@@ -30,9 +30,20 @@ pub(crate) async fn readme(
     weights: &Artifact,
     scores: TestScores,
 ) -> Result<String, Error> {
+    Ok(card(coordinator, caller, job, weights, scores).await?.markdown())
+}
+
+/// Returns the card of which that file is the text.
+pub(crate) async fn card(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    job: &JobView,
+    weights: &Artifact,
+    scores: TestScores,
+) -> Result<ModelCard, Error> {
     let jobs = Readable { coordinator, caller, scores, owner: None };
     let job = jobs.shown(job.clone());
-    Ok(Box::pin(job_card(&jobs, &job, weights)).await?.markdown())
+    Box::pin(job_card(&jobs, &job, weights)).await
 }
 
 /// Returns the card of a job's weights for readers who may read none of the jobs, after a read barrier.

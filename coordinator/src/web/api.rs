@@ -1,6 +1,6 @@
 //! JSON requests of the page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::body::Body;
@@ -8,7 +8,7 @@ use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
-use fleetune_estimate::eval_job::MeasuredWeights;
+use fleetune_scheduler::compare::baselines::baseline_jobs;
 use fleetune_scheduler::compare::measures_last_weights;
 use fleetune_scheduler::ends::live::live_end_ms;
 use fleetune_scheduler::groups::{ended_evaluations, pipeline_of};
@@ -19,28 +19,25 @@ use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::ending::Status;
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
-use fleetune_shared::job::name_of_work;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
-    ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
-    PipelineView, Role, StagePhase, StageView, StepMetrics, Submission, SweepChange, SweepView,
-    Weights,
+    ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId,
+    PipelineView, Role, StagePhase, StageView, StepMetrics, SweepChange, SweepView, Weights,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
 use super::curves::{POINTS_MAX, Zoom, curves};
-use super::new_job::submit_all;
+use super::evaluations::{self, Subject};
 use super::{JsonReply, Visit, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
+use crate::requests::comparison::{Contents, with_settings};
 use crate::requests::{
     Caller, Identity, Views, bookings, control, model_card, sweep_control, sweeps,
 };
@@ -193,15 +190,23 @@ fn test_scores(views: &Views<'_>, id: JobId) -> Vec<Value> {
     let Some(job) = views.unchecked_job(id) else { return Vec::new() };
     let evaluations = job.evaluations.iter().filter_map(|id| views.unchecked_job(*id));
     let counted = evaluations.filter(|it| measures_last_weights(it, &job));
-    let jobs = views.summaries(&counted.map(|it| it.id).collect());
+    let mut contents = Contents::new();
+    let counted = counted.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it));
+    let columns = BTreeMap::from_iter(counted.map(|it| (it.job.id, it.evaluation.column_hashes())));
+    let mut jobs = views.summaries(&columns.keys().copied().collect());
+    jobs.sort_by_key(|job| job.id);
+    let mut shown = BTreeSet::new();
     let test = |job: &JobSummary| {
         let data = Evaluated::of(&views.job_spec(job.id).ok()?)?.data;
         let (name, value) = *MainScore::sorted(job.main_score.as_ref(), &job.results).first()?;
-        Some(
-            json!({"job": job.id, "data": data, "name": name, "value": value, "mark": job.score_mark}),
-        )
+        let is_newest = shown.insert((&columns[&job.id], name.to_string()));
+        is_newest.then(|| {
+            json!({"job": job.id, "data": data, "name": name, "value": value, "mark": job.score_mark})
+        })
     };
-    jobs.iter().filter_map(test).collect()
+    let mut tests = Vec::from_iter(jobs.iter().rev().filter_map(test));
+    tests.reverse();
+    tests
 }
 
 pub(super) async fn job(
@@ -289,6 +294,9 @@ pub(super) async fn file(
     Ok((headers, Body::from_stream(body)).into_response())
 }
 
+/// Name of the rows of a job that answers a [`Question`].
+pub(super) const QUESTION_FILE: &str = "question.jsonl";
+
 /// Question for the results of several jobs.
 #[derive(Deserialize)]
 pub(super) struct Question {
@@ -321,29 +329,15 @@ pub(super) async fn ask(
         let result = job.as_ref().and_then(|job| Some((job, job.artifact.as_ref()?)));
         let (job, artifact) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
-        let unsaved = unsaved_prompting(artifact, &job.recipe_json, &job.inputs)
-            .map_err(|why| Error::Invalid(format!("the recipe of job {id}: {why}")))?;
-        let format = unsaved.map(|prompting| (artifact.input_role(), json!(prompting).to_string()));
-        let name = name_of_work("answer", &job.name);
-        results.push((name, MeasuredWeights::of_job(job, artifact), format));
+        results.push(Subject::of_result("answer", job, artifact)?);
     }
     let row = format!("{}\n", json!({"question": question}));
     let mut data = Vec::new();
     for (name, content) in eval_setting_files(options.map(Value::Object), &[]) {
         data.push(data_input(&visit, name, content.to_string()).await?);
     }
-    data.push(data_input(&visit, "question.jsonl", row).await?);
-    let mut specs = Vec::new();
-    for (name, weights, format) in results {
-        let mut inputs = data.clone();
-        if let Some((role, text)) = format {
-            inputs.push(Input { role, ..data_input(&visit, PROMPTING, text).await? });
-        }
-        specs.push(JobSpec { name, ..weights.job(inputs, max_new_tokens, None) });
-    }
-    let (ids, warnings) =
-        submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;
-    Ok(Json(json!({"ids": ids, "warnings": warnings})))
+    data.push(data_input(&visit, QUESTION_FILE, row).await?);
+    Box::pin(evaluations::submit(&visit, results, &data, max_new_tokens)).await
 }
 
 /// Stores `content`, and returns it as a data file of a job.
@@ -492,7 +486,10 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
             (job.id.to_string(), steps.iter().filter_map(value).collect::<Vec<_>>())
         };
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
-        let tests_ended = ended_evaluations(views.state(), readable.clone().map(|job| job.id));
+        let trials = readable.clone().map(|job| job.id);
+        let of_bases = baseline_jobs(views.state(), trials.clone());
+        let tests_ended = ended_evaluations(views.state(), trials)
+            + of_bases.into_iter().filter(|id| views.can_read(*id)).count();
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
         let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.status)));

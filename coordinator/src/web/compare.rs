@@ -1,4 +1,4 @@
-//! Comparison of jobs for the page: its table, its curves and its CSV file.
+//! Comparison of jobs for the page: its table, its curves and its exports.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,9 @@ use axum::response::{IntoResponse, Response};
 use fleetune_scheduler::compare::columns::metric_columns;
 use fleetune_scheduler::compare::contest::{score_contest, verdict_contest};
 use fleetune_scheduler::compare::run::WholeRun;
+use fleetune_scheduler::compare::short_table::ShortTable;
 use fleetune_scheduler::compare::study::Study;
+use fleetune_scheduler::compare::wording::Wording;
 use fleetune_scheduler::compare::{Comparison, Order, Row, to_csv};
 use fleetune_shared::JobId;
 use serde::Deserialize;
@@ -100,7 +102,7 @@ pub(super) async fn json(
         "comparison": comparison, "curves": curves, "differences": differences,
         "contrasts": tested.contrasts, "columns": columns, "study": study,
         "warnings_brief": tested.warnings_brief, "visitor": visitor(&visit.caller),
-        "result_warnings": result_warnings,
+        "result_warnings": result_warnings, "study_warnings": study.omissions(&comparison),
     })))
 }
 
@@ -148,9 +150,58 @@ pub(super) async fn csv(
         to_csv(&comparison(views, &query.request(views)?)?.0)
             .map_err(|error| Error::Internal(error.to_string()))
     };
+    Ok(attachment("comparison.csv", "text/csv", visit.read(read).await??))
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Format {
+    #[default]
+    Csv,
+    Markdown,
+    Latex,
+}
+
+#[derive(Deserialize)]
+pub(super) struct FormatQuery {
+    #[serde(default)]
+    format: Format,
+}
+
+/// Sends the table of configurations and baselines as a file.
+pub(super) async fn study(
+    visit: Visit,
+    Query(query): Query<CompareQuery>,
+    Query(FormatQuery { format }): Query<FormatQuery>,
+) -> Result<Response, WebError> {
+    let read = move |views: &Views<'_>| -> Result<_, Error> {
+        let (comparison, runs) = comparison(views, &query.request(views)?)?;
+        Ok((metric_columns(&runs, &comparison), baselines(views, &comparison, &runs), comparison))
+    };
+    let (columns, files, comparison) = visit.read(read).await??;
+    let mut unread = Vec::new();
+    let test_sets = test_sets(&visit.coordinator, files, &mut unread).await;
+    // A file has no place for a warning, and must not silently lack a baseline.
+    if !unread.is_empty() {
+        return Err(Error::Unready(unread.join("; ")).into());
+    }
+    let study = Study::of(&comparison, &columns, &test_sets);
+    let table =
+        ShortTable::for_export(&comparison, &study, &Wording::default()).map_err(Error::Unready)?;
+    Ok(match format {
+        Format::Csv => {
+            let content = table.csv().map_err(|error| Error::Internal(error.to_string()))?;
+            attachment("study.csv", "text/csv", content)
+        }
+        Format::Markdown => attachment("study.md", "text/markdown", table.markdown().into_bytes()),
+        Format::Latex => attachment("study.tex", "text/x-tex", table.latex().into_bytes()),
+    })
+}
+
+fn attachment(name: &str, media_type: &str, content: Vec<u8>) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
-        (header::CONTENT_DISPOSITION, "attachment; filename=\"comparison.csv\""),
+        (header::CONTENT_TYPE, format!("{media_type}; charset=utf-8")),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    Ok((headers, visit.read(read).await??).into_response())
+    (headers, content).into_response()
 }

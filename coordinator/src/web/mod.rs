@@ -17,6 +17,7 @@ pub(crate) mod compare;
 mod control;
 pub(crate) mod curves;
 mod demand;
+mod evaluations;
 mod events;
 pub(crate) mod job_list;
 mod metrics;
@@ -121,11 +122,13 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}/stop", post(control::stop))
         .route("/api/jobs/{id}/resume", post(control::resume))
         .route("/api/jobs/{id}/annotation", post(control::annotate))
+        .route("/api/jobs/{id}/evaluations", post(evaluations::of_result))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
         .route("/api/jobs/{id}/images/{hash}", get(thumbnails::thumbnail))
         .route("/api/bookings", get(bookings::list))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))
+        .route("/api/compare/study", get(compare::study))
         .route("/api/demand", get(demand::demand))
         .route("/api/pipelines", get(api::pipelines))
         .route("/api/pipelines/{name}/stop", post(control::stop_pipeline))
@@ -134,7 +137,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/registry", get(models::list))
         .route("/api/registry/{name}", get(models::model))
         .route("/api/registry/{name}/aliases", post(models::set_alias))
-        .route("/api/registry/{name}/evaluations", post(models::evaluate))
+        .route("/api/registry/{name}/evaluations", post(evaluations::of_versions))
         .route("/api/registry/{name}/promotions", post(models::promote))
         .route("/api/registry/{name}/versions", post(models::register))
         .route("/api/revision", get(api::revision))

@@ -3,30 +3,23 @@
 //! The routes are below `/api/registry`, because the hub's clients own `/api/models`.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use fleetune_scheduler::compare::scored::model_warnings;
-use fleetune_shared::eval_files::eval_setting_files;
-use fleetune_shared::input_names::{EvalFile, is_image_pack, may_name_plain_text};
-use fleetune_shared::job::{EVAL_NEW_TOKENS, name_of_work};
-use fleetune_shared::job_evaluation::LIMIT_FOLLOWS;
+use fleetune_shared::JobId;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::registry::{
     Alias, AliasMove, AliasRequest, GateJobs, ModelLine, ModelName, ModelRef, ModelView,
     PromoteRequest, RegisterRequest, TestScores, VersionChoice, VersionId, VersionLine,
     VersionSource,
 };
-use fleetune_shared::{FileName, JobId, JobSpec, Submission};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{data_input, visitor};
+use super::api::visitor;
 use super::job_list::FOUND_MAX;
-use super::new_job::submit_all;
 use super::{JsonReply, Visit, from_body};
 use crate::error::Error;
 use crate::registry;
@@ -65,60 +58,6 @@ struct GatedChange {
     from: Option<u64>,
     #[serde(default)]
     tests: Vec<GateJobs>,
-}
-
-/// Settings of the evaluations of a file, which is the body.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct EvaluationQuery {
-    /// Numbers, with commas.
-    versions: String,
-    /// Its extension tells the format.
-    file: FileName,
-    /// Names, with commas.
-    #[serde(default)]
-    scorers: String,
-    max_new_tokens: Option<NonZeroU32>,
-}
-
-impl EvaluationQuery {
-    fn numbers(&self) -> Result<Vec<u64>, Error> {
-        let numbers = self.versions.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>();
-        match numbers {
-            Ok(numbers) if numbers.len() <= 2 => Ok(numbers),
-            _ => Err(Error::Invalid(format!(
-                "`versions` is `{:.40}`, expected one or two numbers with a comma",
-                self.versions
-            ))),
-        }
-    }
-
-    fn rows_name(&self) -> Result<&str, Error> {
-        let name = self.file.as_str();
-        if name.contains('/') || EvalFile::of_data(name).is_some() || is_image_pack(name) {
-            let why = format!("`file` is `{name}`, expected a name of rows without a folder");
-            return Err(Error::Invalid(why));
-        }
-        if may_name_plain_text(name) {
-            return Err(Error::Invalid(format!(
-                "`file` is `{name}`, and this route reads no plain text; `fleetune eval --fleet` does"
-            )));
-        }
-        Ok(name)
-    }
-
-    fn builtin_scorers(&self) -> Result<ScorerList, Error> {
-        if self.scorers.is_empty() {
-            return Ok(ScorerList::default());
-        }
-        let list = ScorerList::read(self.scorers.split(',').map(Value::from).collect())
-            .map_err(|why| Error::Invalid(why.to_string()))?;
-        if let Some(other) = list.scorers().iter().find(|it| !it.is_builtin()) {
-            let why = format!("{}: this route takes only built-in scorers", other.title());
-            return Err(Error::Invalid(why));
-        }
-        Ok(list)
-    }
 }
 
 pub(super) async fn list(visit: Visit, Query(query): Query<ListQuery>) -> JsonReply {
@@ -168,47 +107,17 @@ pub(super) async fn register(visit: Visit, Path(name): Path<String>, body: Bytes
     Ok(Json(json!({"version": reply.version.number, "equal_to": reply.equal_to})))
 }
 
-/// Submits an evaluation of each version, all with the same rows and settings.
-pub(super) async fn evaluate(
-    visit: Visit,
-    Path(name): Path<String>,
-    Query(query): Query<EvaluationQuery>,
-    rows: Bytes,
-) -> JsonReply {
-    let (name, file, scorers) = (model_name(&name)?, query.rows_name()?, query.builtin_scorers()?);
-    let (mut versions, has_scorers) = (Vec::new(), !scorers.entries().is_empty());
-    for number in query.numbers()? {
-        let id = VersionId { name: name.clone(), number };
-        let find = registry::measured_version(&visit.coordinator, &visit.caller, &id, has_scorers);
-        let weights = Box::pin(find).await?;
-        versions.push((id, weights));
-    }
-    let options = query.max_new_tokens.is_none().then(|| json!({LIMIT_FOLLOWS: true}));
-    let mut data = Vec::new();
-    for (name, content) in eval_setting_files(options, scorers.entries()) {
-        data.push(data_input(&visit, name, content.to_string()).await?);
-    }
-    data.push(data_input(&visit, file, rows).await?);
-    let max_new_tokens = query.max_new_tokens.map_or(EVAL_NEW_TOKENS as u32, NonZeroU32::get);
-    let mut specs = Vec::new();
-    for (id, weights) in versions {
-        let spec = weights.job(data.clone(), max_new_tokens, None);
-        specs.push(JobSpec { name: name_of_work("evaluation", &id.to_string()), ..spec });
-    }
-    let (ids, warnings) =
-        submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;
-    Ok(Json(json!({"ids": ids, "warnings": warnings})))
-}
-
 pub(super) async fn promote(visit: Visit, Path(name): Path<String>, body: Bytes) -> JsonReply {
     let GatedChange { alias, version, from, tests } = from_body(&body)?;
     let version = VersionId { name: model_name(&name)?, number: version };
     let request = PromoteRequest { version, alias, from, tests, user: String::new() };
     let promotion = Box::pin(registry::promote(&visit.coordinator, &visit.caller, request)).await?;
-    Ok(Json(json!(promotion)))
+    let mut reply = json!(promotion);
+    reply["evidence"] = promotion.tests.iter().map(ToString::to_string).collect();
+    Ok(Json(reply))
 }
 
-fn model_name(text: &str) -> Result<ModelName, Error> {
+pub(super) fn model_name(text: &str) -> Result<ModelName, Error> {
     text.parse::<ModelName>().map_err(|why| Error::Invalid(why.to_string()))
 }
 

@@ -1,15 +1,16 @@
 //! List of the results that a visitor may read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::Query;
+use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::visitor;
+use super::api::{QUESTION_FILE, visitor};
 use super::job_list::FOUND_MAX;
 use super::{JsonReply, Visit};
 use crate::error::Error;
@@ -71,6 +72,19 @@ fn page(views: &Views<'_>, query: &ResultsQuery, wanted: ResultFilter) -> (Vec<J
     }
 }
 
+/// Returns the first evaluation among `jobs` for each set of rows. A question is no such set.
+fn evaluated_rows(views: &Views<'_>, jobs: &[JobSummary]) -> Vec<Value> {
+    let mut listed = BTreeSet::new();
+    let rows_of = |job: &JobSummary| {
+        let evaluation = JobEvaluation::of_spec(&views.job_spec(job.id).ok()?)?;
+        let name = evaluation.rows_name();
+        let is_new =
+            name != QUESTION_FILE && listed.insert((name.clone(), evaluation.row_hashes()));
+        is_new.then(|| json!({"job": job.id, "user": job.user, "name": name}))
+    };
+    jobs.iter().filter(|job| job.job_kind.makes_scores()).filter_map(rows_of).collect()
+}
+
 /// Returns results, and what their recipes call their inputs.
 pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
@@ -90,7 +104,7 @@ pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> 
         };
         Ok(json!({
             "jobs": Vec::from_iter(jobs.iter().map(line)), "total": total, "names": names,
-            "readable_parents": readable, "tags": views.tags(),
+            "readable_parents": readable, "tags": views.tags(), "evaluated_rows": evaluated_rows(views, &jobs),
             "result_warnings": views.result_warnings(jobs.iter().map(|job| job.id)),
             "visitor": visitor(views.caller), "now_ms": now_ms,
         }))

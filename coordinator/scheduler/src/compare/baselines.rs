@@ -14,7 +14,7 @@ use super::metrics::{data_names, evaluation_on};
 use super::report::Comparison;
 use super::run::WholeRun;
 use super::study::{Baseline, TestSet};
-use crate::state::{Job, Phase};
+use crate::state::{Job, Phase, State};
 
 const MODEL: &str = "model_name_or_path";
 
@@ -47,21 +47,27 @@ fn weights(inputs: &[Input]) -> BTreeSet<BlobHash> {
     model.filter(|it| is_weights(it.file.name.as_str())).map(|it| it.file.blob).collect()
 }
 
-/// Returns a test of whether a job has evaluated the base of one of `runs` without an adapter.
-pub fn is_baseline_job(runs: &[WholeRun]) -> impl Fn(&Job) -> bool {
-    let tested = runs.iter().filter(|run| !run.evaluations.is_empty());
-    let bases = BTreeSet::from_iter(tested.map(|run| weights(&run.job.inputs)));
-    move |job| {
-        !bases.is_empty()
-            && job.spec.kind().makes_scores()
+/// Returns the jobs in which the owners of `trainings` have evaluated the base of a tested one without an adapter.
+pub fn baseline_jobs(state: &State, trainings: impl Iterator<Item = JobId>) -> Vec<JobId> {
+    let trainings = Vec::from_iter(trainings.filter_map(|id| state.job(id)));
+    let tested = trainings.iter().filter(|it| state.lists().evaluations_of(it.id).next().is_some());
+    let bases = BTreeSet::from_iter(tested.map(|it| weights(it.spec.inputs())));
+    if bases.is_empty() {
+        return Vec::new();
+    }
+    let users = BTreeSet::from_iter(trainings.iter().map(|it| &it.spec.user));
+    let is_baseline = |job: &&Job| {
+        job.spec.kind().makes_scores()
             && matches!(job.phase, Phase::Succeeded { .. })
+            && users.contains(&job.spec.user)
             && JobInputs(job.spec.inputs()).files().all(|it| it.role != InputRole::Adapter)
             && bases.contains(&weights(job.spec.inputs()))
-    }
+    };
+    state.jobs().filter(is_baseline).map(|job| job.id).collect()
 }
 
 /// Returns the test sets of a comparison. `of_bases` are the [jobs that measured a base
-/// alone](is_baseline_job). Of several evaluations of one base with the same settings, the newest
+/// alone](baseline_jobs). Of several evaluations of one base with the same settings, the newest
 /// counts. Rows that only their settings tell apart name their jobs.
 #[must_use]
 pub fn baseline_files(

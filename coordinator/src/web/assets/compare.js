@@ -10,7 +10,16 @@ import { useLive } from "./live.js";
 import { html, useRef, useState } from "./render.js";
 import { meanCurve } from "./scales.js";
 import { mount, page, remark, section, useTitle } from "./shell.js";
-import { jobNumbers, metricsNamed, SPREAD_NOTE, scoreParts, seedTests, spread, testScores } from "./study.js";
+import {
+  jobNumbers,
+  metricsNamed,
+  SPREAD_NOTE,
+  scoreParts,
+  seedTests,
+  spread,
+  studyExports,
+  testScores,
+} from "./study.js";
 import { partedTable } from "./tables.js";
 import { warningLines } from "./text.js";
 import { trialName, variedPart } from "./trials.js";
@@ -176,7 +185,8 @@ function jobSection({ comparison, columns, result_warnings }, colours, count) {
  * @param {number} count
  * @param {boolean} hasTestScores
  */
-function seedSection({ comparison, columns, study }, colours, count, hasTestScores) {
+function seedSection(reply, colours, count, hasTestScores) {
+  const { comparison, columns, study } = reply;
   const { groups } = comparison;
   if (!groups.length) return false;
   const metrics = metricsNamed(columns, comparison).filter((it) => !hasTestScores || it.source !== "eval_job");
@@ -205,7 +215,8 @@ function seedSection({ comparison, columns, study }, colours, count, hasTestScor
     key: jobs[0],
     "data-id": jobs.join(" "),
   }));
-  return section("seeds", "Means over seeds", [table, !hasTestScores && seedTests(study)], remark(SPREAD_NOTE));
+  const below = [seedTests(study), study.configurations.length > 0 && studyExports(reply, selection())];
+  return section("seeds", "Means over seeds", [table, !hasTestScores && below], remark(SPREAD_NOTE));
 }
 
 /**
@@ -222,7 +233,7 @@ function head({ comparison: { metric, metrics, goal, jobs, unranked }, warnings_
       <p class="muted" id="about">${order}${colours.size < jobs.length && ` The charts show the ${colours.size} jobs that have a colour in the table.`}</p>
       <div id="warnings">${warningLines(warnings_brief.map((text) => `${capital(text)}.`))}</div></div>
     <div class="actions"><label class="inline-label">Rank by ${select({ id: "metric", label: "Rank by", value: query.get("metric") ?? metric }, choices, (it) => refilter({ metric: it }))}</label>
-      <a class="button" id="csv" download="" href="/api/compare.csv?${parameters(selection())}">Download CSV</a></div></div>`;
+      <a class="button" id="csv" download="" href="/api/compare.csv?${parameters(selection())}">Download all jobs as CSV</a></div></div>`;
 }
 
 /** @param {{ reply: CompareReply }} props */
@@ -239,7 +250,7 @@ function CompareView({ reply }) {
   } = overlays(configurations, colours, comparison.metric);
   const key = html`<span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span>
     ${configurations.some((it) => it.jobs.length > 1) && html`<span>${BAND_NOTE}</span>`}</span>`;
-  const tested = testScores(reply);
+  const tested = testScores(reply, selection());
   return html`${head(reply, colours)}${section("curves", "Curves", html`<div class="charts leading" id="leading">${leading}</div>`, [key, tools])}
     ${tested}${seedSection(reply, colours, count, Boolean(tested))}${jobSection(reply, colours, count)}
     ${comparison.jobs.length > count && html`<section><button onClick=${() => setCount(count + PAGE_ROWS)}>Show more</button></section>`}

@@ -1,5 +1,6 @@
-// Buttons that copy, register, resume, stop and cancel a job.
+// Buttons that copy, test, register, resume, stop and cancel a job.
 import { ActionButton, ask } from "./actions.js";
+import { askForTest } from "./evaluation.js";
 import { number } from "./format.js";
 import { addressOf, hasEnded, kindOf } from "./job-names.js";
 import { may } from "./live.js";
@@ -76,6 +77,15 @@ const register = (job) =>
     },
   });
 
+/** @param {WholeJob} job */
+const test = (job) =>
+  askForTest({
+    title: `Test the result of job ${job.id}`,
+    route: `/api/jobs/${job.id}/evaluations`,
+    body: html`<p class="muted">A new job asks it as it was asked in training, and scores its answers.</p>`,
+    outcome: ([id]) => ({ text: `Job ${id} tests job ${job.id}.`, next: `/jobs/${id}` }),
+  });
+
 /** @param {JobReply} reply */
 export function jobActions(reply) {
   const { job, is_owner: isOwner } = reply;
@@ -84,6 +94,7 @@ export function jobActions(reply) {
   return (
     may() &&
     html`<div class="actions">${job.recipe_json && !isScripted && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}
+      ${job.artifact && trains && html`<button id="test" onClick=${() => test(job)}>Test</button>`}
       ${isOwner && hasWeights && html`<button id="register" onClick=${() => register(job)}>Register</button>`}
       ${isOwner && !isOpen && job.checkpoint && !isScripted && html`<${ActionButton} id="resume" work=${resuming(job)}>Resume<//>`}
       ${isOwner && isOpen && canStop(job) && html`<button id="stop" onClick=${() => stop(reply)}>Stop and keep</button>`}

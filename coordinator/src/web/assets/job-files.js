@@ -28,7 +28,15 @@ function fileSection(job, title, artifact, weights) {
   const getsCard = artifact.kind !== "report" && !artifact.files.some((file) => file.name === CARD);
   const table = html`<table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>
     ${artifact.files.map((file) => row(file.name, size(file.bytes)))}${getsCard && row(CARD, html`<span class="muted">model card</span>`)}</tbody></table>`;
-  return section(`files-${weights ?? "result"}`, title, table, weights && remark(`step ${number(artifact.step)}`));
+  const archive =
+    ["adapter", "model"].includes(artifact.kind) &&
+    html`<p class="more"><a class="button" id="archive-${weights ?? "result"}" href="/api/models/jobs/${job}/archive/${weights ?? "main"}" download="">Download the ${artifact.kind}</a></p>`;
+  return section(
+    `files-${weights ?? "result"}`,
+    title,
+    [table, archive],
+    weights && remark(`step ${number(artifact.step)}`),
+  );
 }
 
 /** @param {JobReply} reply */

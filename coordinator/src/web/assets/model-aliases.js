@@ -1,25 +1,21 @@
 // The aliases of a registered model, and the dialogs that change them.
 import { ask } from "./actions.js";
-import { addressOf } from "./job-names.js";
 import { may } from "./live.js";
+import { promote, registryRoute, versionOptions } from "./model-promotion.js";
 import { controlOf, html, useState } from "./render.js";
 
 /** @param {Model} model */
-const routeOf = ({ name }) => `/api${addressOf("registry", name)}/aliases`;
+const routeOf = (model) => `${registryRoute(model)}/aliases`;
 
 /** @param {{ model: Model, alias?: string }} props */
 function AliasFields({ model: { aliases, versions }, alias }) {
   const [typed, setTyped] = useState(alias ?? "");
   const [chosen, setChosen] = useState(String(alias ? aliases[alias] : versions[0].version));
   const name = typed.trim();
-  const options = versions.map(
-    ({ version, aliases: own }) =>
-      html`<option value=${version}>${version}${own.length > 0 && ` (${own.join(", ")})`}</option>`,
-  );
   return html`<p class="muted">The next request or job that names the alias gets this version. Those that have begun keep theirs.</p>
     <label hidden=${Boolean(alias)}>Alias<input name="alias" value=${typed} placeholder="prod" required autocomplete="off" autocapitalize="none"
       onInput=${(/** @type {Event} */ event) => setTyped(controlOf(event).value)} /></label>
-    <label>Version <select name="version" value=${chosen} onChange=${(/** @type {Event} */ event) => setChosen(controlOf(event).value)}>${options}</select></label>
+    <label>Version <select name="version" value=${chosen} onChange=${(/** @type {Event} */ event) => setChosen(controlOf(event).value)}>${versionOptions(versions)}</select></label>
     <p class="warn" id="taken" role="status">${!alias && Object.hasOwn(aliases, name) && `${name} is version ${aliases[name]} now. Saving moves it.`}</p>`;
 }
 
@@ -60,7 +56,8 @@ const remove = (model, alias) =>
 export function aliasList(model) {
   const canChange = may() && model.can_change;
   const buttons = (/** @type {string} */ alias) =>
-    html`<button id="move-${alias}" aria-label="Move ${alias}" onClick=${() => edit(model, alias)}>Move</button>
+    html`${model.versions.length > 1 && html`<button id="promote-${alias}" aria-label="Promote a version to ${alias}" onClick=${() => promote(model, alias)}>Promote</button>`}
+      <button id="move-${alias}" aria-label="Move ${alias}" onClick=${() => edit(model, alias)}>Move</button>
       <button id="remove-${alias}" aria-label="Remove ${alias}" onClick=${() => remove(model, alias)}>Remove</button>`;
   const lines = Object.entries(model.aliases).map(
     ([alias, version]) =>

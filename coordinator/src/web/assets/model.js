@@ -1,8 +1,9 @@
 // One registered model: its aliases, its versions with their scores, and how to use it.
 import { pathName, remember, wholeNumber } from "./address.js";
 import { loss, many, size } from "./format.js";
-import { useLive } from "./live.js";
+import { may, useLive } from "./live.js";
 import { aliasList } from "./model-aliases.js";
+import { testVersions } from "./model-promotion.js";
 import { html } from "./render.js";
 import { mount, page, section, useTitle } from "./shell.js";
 import { pager, stackedTable } from "./tables.js";
@@ -129,7 +130,8 @@ function view(model) {
     ? pagedTable("history", HISTORY_COLUMNS, history, (it) => `${it.at_ms} ${it.alias}`)
     : html`<p class="empty">No alias has been set.</p>`;
   return html`<div class="head"><div><h1>${name}</h1><p class="muted">${many(versions.length, "version")}${owner && `, owned by ${visible(owner)}`}</p>
-      <div id="warnings">${warningLines(warnings)}</div></div></div>
+      <div id="warnings">${warningLines(warnings)}</div></div>
+    ${may() && html`<div class="actions"><button id="test" onClick=${() => testVersions(model)}>Test versions</button></div>`}</div>
     ${section("aliases", "Aliases", aliasList(model))}${section(
       "versions",
       "Versions",

@@ -95,6 +95,7 @@ interface ResultList {
   total: number;
   tags: string[];
   readable_parents: number[];
+  evaluated_rows: { job: number; user: string; name: string }[];
   result_warnings: ResultWarnings;
   names: Record<number, { model: string; data: string[] } | null>;
 }
@@ -477,6 +478,7 @@ interface JobContrast extends Contrast {
 interface CompareReply {
   comparison: Comparison;
   study: Study;
+  study_warnings: string[];
   columns: string[];
   contrasts: JobContrast[];
   warnings_brief: string[];

@@ -66,14 +66,15 @@ export const newRequestId = () => crypto.getRandomValues(new Uint32Array(4)).joi
 /**
  * Sends a request again during an election or a restart. All attempts have one `id`, so a change is applied once.
  * @param {string} path
- * @param {object} body
+ * @param {object} body A file is sent as it is, and all else as JSON.
  * @param {{ id: string, signal: AbortSignal, headers?: Record<string, string> }} options
  */
 export async function post(path, body, { id, signal, headers }) {
-  const all = { "content-type": "application/json", "idempotency-key": id, ...headers };
+  const [type, content] = body instanceof Blob ? ["octet-stream", body] : ["json", JSON.stringify(body)];
+  const all = { "content-type": `application/${type}`, "idempotency-key": id, ...headers };
   for (const end = Date.now() + RETRY_MS; ; await pause(1000)) {
     try {
-      return await read(path, { method: "POST", headers: all, body: JSON.stringify(body), signal });
+      return await read(path, { method: "POST", headers: all, body: content, signal });
     } catch (error) {
       if (signal.aborted || !asError(error).isOutage || Date.now() > end) throw error;
     }

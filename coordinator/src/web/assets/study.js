@@ -1,10 +1,11 @@
 // Scores of a comparison by their origin, and its `study`: the configurations, the baselines and the tests over seeds.
-import { loss, withoutEval } from "./format.js";
+import { parameters } from "./address.js";
+import { capital, loss, withoutEval } from "./format.js";
 import { html } from "./render.js";
 import { differenceLine } from "./scores.js";
 import { remark, section } from "./shell.js";
 import { partedTable } from "./tables.js";
-import { joined, visible } from "./text.js";
+import { joined, visible, warningLines } from "./text.js";
 import { variedPart } from "./trials.js";
 
 export const SPREAD_NOTE = "mean ± sample standard deviation of the newest complete job of each seed";
@@ -86,10 +87,25 @@ const markedName = ({ name, marks = [] }) =>
   html`${visible(name)}${marks.map((mark) => html`<div class="warn small">${visible(mark)}</div>`)}`;
 
 /**
+ * Shows links to the table of configurations and baselines, and says what that table leaves out.
+ * @param {CompareReply} reply
+ * @param {import("./address.js").Keys} selection The query of the comparison.
+ */
+export function studyExports({ study_warnings: warnings }, selection) {
+  const links = ["CSV", "Markdown", "LaTeX"].map((name) => {
+    const format = name.toLowerCase();
+    return html`<a id="study-${format}" download="" href="/api/compare/study?${parameters({ ...selection, format })}">${name}</a>`;
+  });
+  return html`${warningLines(warnings.map((text) => `${capital(text)}.`))}<p class="more small">Download the table of configurations as ${joined(links, ", ")}</p>`;
+}
+
+/**
  * Shows the test scores of a comparison, or returns `false` if it has none.
  * @param {CompareReply} reply
+ * @param {import("./address.js").Keys} selection
  */
-export function testScores({ study, comparison }) {
+export function testScores(reply, selection) {
+  const { study, comparison } = reply;
   const metrics = metricsNamed(study.columns, comparison);
   if (metrics[0]?.source !== "eval_job" || !study.configurations.length) return false;
   /** @type {Row[]} */
@@ -122,7 +138,7 @@ export function testScores({ study, comparison }) {
   return section(
     "study",
     "Test scores",
-    [partedTable("Table of test scores", parts, rows, attributes), seedTests(study)],
+    [partedTable("Table of test scores", parts, rows, attributes), seedTests(study), studyExports(reply, selection)],
     note,
   );
 }

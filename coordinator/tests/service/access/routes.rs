@@ -196,6 +196,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/bookings", none(), USERS, false),
         ("GET /api/compare", none(), READERS, false),
         ("GET /api/compare.csv", none(), READERS, false),
+        ("GET /api/compare/study", none(), READERS, false),
         ("GET /api/demand", none(), USERS, false),
         ("GET /api/pipelines", none(), USERS, false),
         ("GET /api/pipelines/{name}", none(), USERS, false),
@@ -219,11 +220,13 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/models/{owner}/{repo}/revision/{revision}", none(), READERS, false),
         ("GET /api/models/{owner}/{repo}/tree/{revision}", none(), READERS, false),
         ("GET /api/models/{owner}/{repo}/tree/{revision}/{*path}", none(), READERS, false),
+        ("GET /api/models/{owner}/{repo}/archive/{revision}", none(), READERS, false),
         ("GET /{owner}/{repo}/resolve/{revision}/{*path}", none(), READERS, false),
         ("GET /health", none(), ALL, false),
         ("POST /api/plan", new_job(), READERS, false),
         ("POST /api/jobs", new_job(), "oac", true),
         ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oac", true),
+        ("POST /api/jobs/{id}/evaluations", none(), "oac", true),
         ("POST /api/jobs/{id}/cancel", none(), "oa", true),
         ("POST /api/jobs/{id}/annotation", none(), "oa", true),
         ("POST /api/jobs/{id}/stop", none(), "oa", true),
@@ -244,7 +247,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
 }
 
 /// Routes of the table that let in every user if they name a registered model instead of a job.
-const OF_VERSIONS: [&str; 6] = [
+const OF_VERSIONS: [&str; 7] = [
+    "GET /api/models/models/qtype/archive/prod",
     "GET /api/models/models/qtype",
     "GET /api/models/models/qtype/revision/prod",
     "GET /api/models/model-bases/qtype/tree/1",
@@ -369,9 +373,10 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
             // The job has no image and no result yet, and the agent has not joined.
-            let is_empty =
-                ["{repo}", "{model}", "{agent}/", "{hash}"].iter().any(|it| pattern.contains(it))
-                    && is_allowed;
+            let is_empty = ["{repo}", "{model}", "{agent}/", "{hash}", "/study"]
+                .iter()
+                .any(|it| pattern.contains(it))
+                && is_allowed;
             assert!(
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"

@@ -1,6 +1,10 @@
 //! The gate of an alias, in a pipeline, on the command line and over HTTP.
 
+use std::fs;
+use std::path::Path;
+
 use fleetune_shared::BlobHash;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_tests::wait_until;
 use serde_json::{Value, json};
 
@@ -222,6 +226,67 @@ fn http_and_the_command_line_have_the_same_default_limit() {
             !warnings.contains("differ in") && !warnings.contains("not measured"),
             "{warnings}"
         );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_result_gets_the_scores_of_the_command_line_on_a_new_and_on_a_stored_file() {
+    let lab = lab_with(GATED);
+    lab.write("train.jsonl", &rows(&["zinc", "iron"]));
+    lab.recipe("sft", &json!({"dataset_name": "train.jsonl", "system_prompt": "Be brief."}));
+    lab.run("submit sft.yaml --wait", 0, "");
+    lab.run("eval 1 --fleet --data test.jsonl --wait", 0, "");
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused");
+    let test = rows(&["zinc", "jade", "moss", "clay", "flax"]);
+    let evaluate = |job: u64, query: &str, body: &str| {
+        read(api.upload(&format!("/jobs/{job}/evaluations?{query}"), body))
+    };
+    for (job, query, why) in [
+        (1, "", "either `file` or `rows_of`"),
+        (1, "file=test.jsonl", "is empty"),
+        (1, "rows_of=1", "job 1 is no evaluation"),
+        (2, "rows_of=2", "job 2 is no training"),
+    ] {
+        let (status, reply) = evaluate(job, query, "");
+        assert!(status == 400 && reply.to_string().contains(why), "{query}: {status} {reply}");
+    }
+    let scores = |id: u64| {
+        let job = || api.get(&format!("/jobs/{id}")).1["job"].clone();
+        wait_until("an evaluation to succeed", || job()["phase"] == "succeeded");
+        let summary = job()["summary"].clone();
+        (summary["rows"].as_u64().unwrap(), summary["results"].clone())
+    };
+    for (id, query, body) in [(3, "file=test.jsonl", test.as_str()), (4, "rows_of=2", "")] {
+        let (status, reply) = evaluate(1, query, body);
+        assert_eq!((status, &reply["ids"]), (200, &json!([id])), "{reply}");
+        assert_eq!(scores(id), scores(2), "{query}");
+    }
+    assert_eq!(scores(2).0, 4, "the trained row is left out");
+
+    let tests = api.get("/jobs/1").1["tests"].clone();
+    assert!(tests[0]["job"] == 4 && tests[1].is_null(), "the newest test counts: {tests}");
+
+    lab.run("eval 1 --fleet --data test.jsonl --limit 3 --wait", 0, "");
+    assert!(evaluate(1, "rows_of=5", "").1.to_string().contains("a part of its file"));
+    let marked = |split: &str| test.replace('{', &format!("{{\"split\":\"{split}\","));
+    let (status, reply) = evaluate(1, "file=all.jsonl", &(marked("train") + &marked("test")));
+    assert!(status == 400 && reply.to_string().contains("the column `split` marks"), "{reply}");
+
+    let mut archive = tar::Archive::new(api.fetch("/models/jobs/1/archive/main"));
+    archive.unpack(lab.0.folder()).unwrap();
+    lab.run("adapters pull 1 --out pulled", 0, "");
+    let [unpacked, pulled] = ["jobs-1", "pulled"].map(|it| lab.0.folder().join(it));
+    let weights = |folder: &Path| fs::read(folder.join("adapter_model.safetensors")).unwrap();
+    assert!(weights(&unpacked) == weights(&pulled) && unpacked.join("README.md").exists());
+    assert!(pulled.join(TRAINED_PROMPTS_FILE).exists());
+    assert!(!unpacked.join(TRAINED_PROMPTS_FILE).exists(), "an archive is made to be passed on");
+
+    for format in ["markdown", "latex"] {
+        lab.run(&format!("compare 1 --{format} table.{format}"), 0, "");
+        let written = fs::read_to_string(lab.0.folder().join(format!("table.{format}"))).unwrap();
+        let sent = api.fetch(&format!("/compare/study?jobs=1&format={format}")).text().unwrap();
+        assert!(sent == written && sent.contains("base, 0-shot"), "{sent}\n{written}");
     }
 }
 
