@@ -17,22 +17,20 @@ use fleetune_scheduler::sweep::extension::least_extension;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::ending::Status;
-use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
-    ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId,
-    PipelineView, Role, StagePhase, StageView, StepMetrics, SweepChange, SweepView, Weights,
+    ArtifactKind, JobId, PipelineView, Role, StagePhase, StageView, StepMetrics, SweepChange,
+    SweepView, Weights,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
 use super::curves::{POINTS_MAX, Zoom, curves};
-use super::evaluations::{self, Subject};
 use super::{JsonReply, Visit, WebError};
 use crate::cluster;
 use crate::error::Error;
@@ -48,10 +46,6 @@ const QUEUE_SHOWN: u32 = 200;
 const FAILED_SHOWN: u32 = 10;
 /// Maximum number of running pipelines in the overview.
 const PIPELINES_SHOWN: u32 = 10;
-/// Maximum number of results that answer one question.
-pub const COMPARED_RESULTS_MAX: usize = 4;
-/// Maximum length of an answer.
-pub const ANSWER_TOKENS_MAX: u32 = 200;
 /// Number of log lines that a page begins with.
 const LOG_LINES: usize = 300;
 
@@ -292,68 +286,6 @@ pub(super) async fn file(
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{short}\"")),
     ];
     Ok((headers, Body::from_stream(body)).into_response())
-}
-
-/// Name of the rows of a job that answers a [`Question`].
-pub(super) const QUESTION_FILE: &str = "question.jsonl";
-
-/// Question for the results of several jobs.
-#[derive(Deserialize)]
-pub(super) struct Question {
-    jobs: Vec<u64>,
-    question: String,
-    /// Options of the evaluations, by the keys of their file. The check of the jobs refuses unknown ones.
-    options: Option<serde_json::Map<String, Value>>,
-    max_new_tokens: Option<u32>,
-}
-
-/// Submits a job for each answer, which is its file `answers.jsonl`.
-pub(super) async fn ask(
-    visit: Visit,
-    Json(Question { jobs, question, options, max_new_tokens }): Json<Question>,
-) -> JsonReply {
-    if !(1..=COMPARED_RESULTS_MAX).contains(&jobs.len()) {
-        let message = format!("{} results, expected 1 to {COMPARED_RESULTS_MAX}", jobs.len());
-        return Err(Error::Invalid(message).into());
-    }
-    let max_new_tokens = max_new_tokens.unwrap_or(ANSWER_TOKENS_MAX);
-    if !(1..=ANSWER_TOKENS_MAX).contains(&max_new_tokens) {
-        let message =
-            format!("`max_new_tokens` is {max_new_tokens}, expected 1 to {ANSWER_TOKENS_MAX}");
-        return Err(Error::Invalid(message).into());
-    }
-    let mut results = Vec::new();
-    for id in jobs.into_iter().map(JobId) {
-        visit.require_read(id, "use its result")?;
-        let job = Views::new(&visit.coordinator, &visit.caller).job(id);
-        let result = job.as_ref().and_then(|job| Some((job, job.artifact.as_ref()?)));
-        let (job, artifact) =
-            result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
-        results.push(Subject::of_result("answer", job, artifact)?);
-    }
-    let row = format!("{}\n", json!({"question": question}));
-    let mut data = Vec::new();
-    for (name, content) in eval_setting_files(options.map(Value::Object), &[]) {
-        data.push(data_input(&visit, name, content.to_string()).await?);
-    }
-    data.push(data_input(&visit, QUESTION_FILE, row).await?);
-    Box::pin(evaluations::submit(&visit, results, &data, max_new_tokens)).await
-}
-
-/// Stores `content`, and returns it as a data file of a job.
-pub(super) async fn data_input(
-    visit: &Visit,
-    name: &str,
-    content: impl Into<Vec<u8>>,
-) -> Result<Input, WebError> {
-    let content: Vec<u8> = content.into();
-    let blob = BlobHash(*blake3::hash(&content).as_bytes());
-    let name =
-        FileName::try_from(name.to_owned()).map_err(|error| Error::Internal(error.to_string()))?;
-    let file = ArtifactFile { name, blob, bytes: ByteSize(content.len() as u64) };
-    let user = visit.caller.user().cloned();
-    Box::pin(visit.coordinator.store_uploads(user, "", vec![(blob, content)])).await?;
-    Ok(Input { role: InputRole::Data, file })
 }
 
 /// Returns a sweep with the job of its best trial.

@@ -17,11 +17,13 @@ use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::registry::VersionId;
 use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, FileName, Input, InputRole, JobId, JobSpec, Submission};
+use fleetune_shared::{
+    Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
+    Submission,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::data_input;
 use super::models::model_name;
 use super::new_job::submit_all;
 use super::{JsonReply, Visit, WebError};
@@ -203,6 +205,22 @@ async fn store(
         Rows::Stored(inputs) => data.extend(inputs),
     }
     Ok(data)
+}
+
+/// Stores `content`, and returns it as a data file of a job.
+pub(super) async fn data_input(
+    visit: &Visit,
+    name: &str,
+    content: impl Into<Vec<u8>>,
+) -> Result<Input, WebError> {
+    let content: Vec<u8> = content.into();
+    let blob = BlobHash(*blake3::hash(&content).as_bytes());
+    let name =
+        FileName::try_from(name.to_owned()).map_err(|error| Error::Internal(error.to_string()))?;
+    let file = ArtifactFile { name, blob, bytes: ByteSize(content.len() as u64) };
+    let user = visit.caller.user().cloned();
+    Box::pin(visit.coordinator.store_uploads(user, "", vec![(blob, content)])).await?;
+    Ok(Input { role: InputRole::Data, file })
 }
 
 fn check_new_rows(name: &str, content: &[u8]) -> Result<(), Error> {

@@ -24,6 +24,7 @@ mod metrics;
 mod models;
 mod new_job;
 mod pages;
+pub(crate) mod questions;
 mod results;
 mod sign_in;
 mod thumbnails;
@@ -145,7 +146,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))
         .route("/api/sweeps/{name}/stop", post(control::stop_sweep))
         .route("/api/results", get(results::results))
-        .route("/api/answers", post(api::ask))
+        .route("/api/answers", post(questions::ask))
         .route("/events/fleet", get(events::fleet))
         .route("/events/jobs/{id}", get(events::job))
         .layer(middleware::from_fn(add_security_headers))

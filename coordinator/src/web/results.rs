@@ -10,8 +10,9 @@ use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{QUESTION_FILE, visitor};
+use super::api::visitor;
 use super::job_list::FOUND_MAX;
+use super::questions::QUESTION_FILE;
 use super::{JsonReply, Visit};
 use crate::error::Error;
 use crate::requests::Views;
