@@ -7,6 +7,7 @@ const os = require("node:os");
 const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
+const failover = require("./failover.cjs");
 const fleet = require("./fleet.cjs");
 const groups = require("./groups.cjs");
 const live = require("./live.cjs");
@@ -377,6 +378,9 @@ async function main() {
 
   check("no errors in the console", errors.length === 0, errors.slice(0, 5).join("\n"));
   check("no other host is asked", [...hosts].every((host) => host === `127.0.0.1:${port}`), [...hosts].join(" "));
+
+  const kill = (own) => running.findLast((child) => child.spawnargs.includes(`0.0.0.0:${own}`)).kill("SIGKILL");
+  await failover.test(tools, done, { port, token: tokens.admin, start, freePort, running, kill });
   await browser.close();
 }
 
