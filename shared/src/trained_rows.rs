@@ -56,10 +56,10 @@ impl TrainedRows {
         }
     }
 
-    /// Returns the clause that tables put beside the scores, if rows are left out.
+    /// Returns the clause that tables put beside the scores.
     #[must_use]
-    pub fn mark(&self) -> Option<String> {
-        let rows = self.left_out()?;
-        Some(format!("without {rows} trained {}", if rows == 1 { "row" } else { "rows" }))
+    pub fn mark(&self) -> String {
+        let Some(rows) = self.left_out() else { return "measured on trained rows".into() };
+        format!("without {rows} trained {}", if rows == 1 { "row" } else { "rows" })
     }
 }

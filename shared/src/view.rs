@@ -158,7 +158,7 @@ pub struct JobView {
     #[schemars(with = "Value")]
     pub main_score: Option<MainScore>,
     /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
-    /// result. The text is untrusted.
+    /// result, or about trained rows in those of an evaluation. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score_mark: Option<String>,
     /// Expiry of its files. Lists lack it, and so does a job to which no time of retention applies.
@@ -397,7 +397,7 @@ pub struct JobSummary {
     #[schemars(with = "Value")]
     pub main_score: Option<MainScore>,
     /// If the scores of its result have [spoiled rows](evaluation.md#spoiled-rows), a clause that
-    /// counts them. The text is untrusted.
+    /// counts them. An evaluation also names its trained rows here. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score_mark: Option<String>,
     /// Expiry of its files, only in the view of a single job.

@@ -79,7 +79,7 @@ pub fn evaluate_with_cache(
         let mut corrections = report.corrections.clone();
         // Tables mark the result, and not its base.
         let own = report.trained_rows.as_ref().filter(|_| options.rows_of_training.is_empty());
-        let of_rows = own.and_then(TrainedRows::mark);
+        let of_rows = own.map(TrainedRows::mark);
         let result =
             report.spoiled.mark().into_iter().chain(of_rows).reduce(|a, b| format!("{a}; {b}"));
         let mut marks = ScoreMarks { result, ..ScoreMarks::default() };

@@ -280,7 +280,7 @@ impl Evaluated {
         let noun = if rows == "1" { "row" } else { "rows" };
         let storage = self.quantization.as_deref().map(sanitize_line);
         let storage = storage.map(|it| format!(", on a base in {it}")).unwrap_or_default();
-        let left_out = self.trained_rows.as_ref().and_then(TrainedRows::mark);
+        let left_out = self.trained_rows.as_ref().map(TrainedRows::mark);
         let left_out = left_out.map(|it| format!(", {it}")).unwrap_or_default();
         let metrics =
             format!("{}\n{rows} {noun}{left_out}{storage}", table.text("nothing measured"));
