@@ -2,7 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_spec::recipe::keys::{Fact, Key};
+use fleetune_spec::recipe::RecipeKeys;
+use fleetune_spec::recipe::keys::{Fact, Key, Topic};
+use fleetune_spec::recipe::secrets::public_text;
+use serde_json::Value;
+
+use crate::safe_text::{sanitize_line, shortened};
+
+/// Characters of a changed key or value in messages and lists.
+const CHARS_SHOWN: usize = 100;
 
 /// The key in which the trials of one configuration differ.
 pub const SEED: &str = "seed";
@@ -10,6 +18,42 @@ pub const SEED: &str = "seed";
 /// Iterates over the values that a trial shares with the other seeds of its configuration.
 pub fn configuration<V>(values: &BTreeMap<String, V>) -> impl Iterator<Item = (&String, &V)> {
     values.iter().filter(|(key, _)| *key != SEED)
+}
+
+/// Returns whether a key tells runs apart in a list, and others may read it there.
+#[must_use]
+pub fn is_listed(key: &Key) -> bool {
+    !matches!(key.topic(), Topic::Queue | Topic::Sweep) && !key.has(Fact::Secret)
+}
+
+/// Returns a changed key or its value as messages and lists show it.
+#[must_use]
+pub fn shown(text: &str) -> String {
+    shortened(&sanitize_line(text), CHARS_SHOWN)
+}
+
+/// Returns the values that label a `copy` of a job: those of the `label` of the `original`, and its changes.
+/// The copy can be another user's, so it gets no value with a secret, and no entry of rewards or scorers.
+#[must_use]
+pub fn label_of_copy(
+    mut label: BTreeMap<String, String>,
+    original: &RecipeKeys,
+    copy: &RecipeKeys,
+) -> BTreeMap<String, String> {
+    let changed = copy.keys_written_differently(original);
+    label.retain(|name, text| {
+        !changed.contains(name.split('.').next().unwrap_or(name))
+            && public_text(name, text) == *text
+    });
+    for key in Key::all().filter(|key| changed.contains(key.name()) && is_listed(key)) {
+        let text = match copy.written(key).unwrap_or_default() {
+            Value::String(text) => text,
+            Value::Array(entries) if entries.iter().any(Value::is_object) => continue,
+            other => other.to_string(),
+        };
+        label.insert(key.name().to_owned(), shown(&text));
+    }
+    label
 }
 
 /// Names a trial by its values, as in `pythia-70m max_samples=96 seed=1`. A model or a file speaks for
@@ -67,5 +111,16 @@ mod tests {
         };
         assert_eq!(labels(["a/t.csv", "b/t.csv"]), ["a/t.csv", "b/t.csv"]);
         assert_eq!(labels(["a/t.csv", "b/u.csv"]), ["t.csv", "u.csv"]);
+    }
+
+    #[test]
+    fn a_copy_keeps_the_label_of_its_original_without_secrets() {
+        let read =
+            |keys| RecipeKeys::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}"));
+        let [original, copy] =
+            ["r: 4\nseed: 1", "r: 8\nseed: 1\nname: n"].map(|it| read(it).unwrap());
+        let label = [("r", "4"), ("seed", "1"), ("rewards.0.http", "https://key@host")];
+        let label = label.map(|(key, text)| (key.to_owned(), text.to_owned())).into();
+        assert_eq!(trial_label(label_of_copy(label, &original, &copy)), "r=8 seed=1");
     }
 }

@@ -5,6 +5,7 @@ use fleetune_scheduler::state::{Refusal, Submitted};
 use fleetune_shared::inputs::{derive, written_recipe};
 use fleetune_shared::job::training_job;
 use fleetune_shared::recipe::{RecipeError, RecipeKeys};
+use fleetune_shared::trial_label::label_of_copy;
 use fleetune_shared::{
     AnnotatedSubmission, Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work,
 };
@@ -46,7 +47,7 @@ impl NewJob {
         if let Some(tags) = &self.tags {
             annotation.tags = tags.iter().cloned().collect();
         }
-        let JobSpec { user, work, mut inputs, model, .. } = spec;
+        let JobSpec { user, work, mut inputs, model, sweep_keys, .. } = spec;
         let invalid = |error: RecipeError| Error::Invalid(error.to_string());
         let mut file = RecipeKeys::read(&self.recipe).map_err(invalid)?;
         let Work::Train { recipe: earlier } = work else {
@@ -60,9 +61,10 @@ impl NewJob {
         let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
         // Model and rows are those of the earlier job.
         let vision = earlier.keys().vision.as_deref().cloned();
+        let earlier = written_recipe(earlier.keys(), &inputs);
+        let sweep_keys = label_of_copy(sweep_keys, &earlier, &file);
         let recipe = Recipe::try_from(file).map_err(invalid)?.with_vision(vision);
         recipe.keys().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
-        let earlier = written_recipe(earlier.keys(), &inputs);
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);
         if let Some(slot) = missing.first() {
             return Err(Error::Invalid(format!(
@@ -72,7 +74,7 @@ impl NewJob {
         }
         let user = visit.caller.user().map_or(user, ToString::to_string);
         let spec = training_job(recipe.into(), kept, model).map_err(invalid)?;
-        let submission = Submission::Jobs(vec![JobSpec { user, ..spec }]);
+        let submission = Submission::Jobs(vec![JobSpec { user, sweep_keys, ..spec }]);
         Ok((AnnotatedSubmission { submission, annotations: vec![annotation] }, warning))
     }
 }

@@ -8,15 +8,12 @@ use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
     RecipeError, RecipeKeys, nearest_key, read_values_with, stands_for_text,
 };
+use fleetune_shared::trial_label::shown;
 use serde_json::{Map, Value, json};
 
 use super::paths;
 use crate::Failure;
 use crate::limits::KEY_PARTS_MAX;
-use crate::output::{sanitize_line, shortened};
-
-/// Characters of a change in messages and lists.
-const CHARS_SHOWN: usize = 100;
 
 #[derive(Clone, Debug)]
 pub(super) struct Change {
@@ -154,10 +151,6 @@ impl Change {
     fn read(&self, value: &Value) -> Result<(), RecipeError> {
         RecipeKeys::from_value(json!({self.key.as_str(): value})).map(drop)
     }
-}
-
-fn shown(text: &str) -> String {
-    shortened(&sanitize_line(text), CHARS_SHOWN)
 }
 
 /// Converts an error, whose message then begins with the origin of the change.

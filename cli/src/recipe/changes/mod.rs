@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use clap::Args;
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::recipe::keys::{Fact, Key, Topic};
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::trial_label::is_listed;
 use serde_json::{Map, Value};
 
 use self::change::Change;
@@ -108,11 +109,6 @@ fn rising_rate(file: &RecipeKeys) -> Option<String> {
             "the learning rate rises from {rate} to {end}; lower `lr_scheduler_kwargs.lr_end` too"
         )
     })
-}
-
-/// Returns whether a key tells runs apart in a list, and others may read it there.
-fn is_listed(key: &Key) -> bool {
-    !matches!(key.topic(), Topic::Queue | Topic::Sweep) && !key.has(Fact::Secret)
 }
 
 impl Changes {

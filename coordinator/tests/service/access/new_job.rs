@@ -61,6 +61,9 @@ async fn inputs_follow_the_changed_recipe() {
         let job = again(&ann, from, keys, as_written).await.unwrap();
         assert_eq!(job.inputs, jobs[like - 1].inputs, "job {from} with `{keys}`");
     }
+    let copy =
+        again(&ann, 1, "name: other\nmax_length: 64\nweight_decay: 0.25", true).await.unwrap();
+    assert_eq!(copy.sweep_keys, [("weight_decay".into(), "0.25".into())].into());
     let page = send(&ann, "GET /api/jobs/3", "").await;
     assert!(page["written_recipe_json"].as_str().unwrap().contains("my/t.jinja"));
     assert!(!page["job"]["recipe_json"].as_str().unwrap().contains("chat_template_path"));
