@@ -29,6 +29,10 @@ async function testResult(tools, { good, data }) {
   await visit(`/jobs/${good}`, "#test");
   await press("#test");
   await upload(page, large);
+  await page.setViewport({ width: 390, height: 800 });
+  const right = await page.$eval("dialog", (dialog) => dialog.getBoundingClientRect().right);
+  check("a dialog fits a screen of 390 pixels", right <= 390, `${right}`);
+  await page.setViewport({ width: 1440, height: 900 });
   await press("dialog .primary");
   await shows("dialog .bad", /large\.jsonl is larger than/);
   check("an oversized file starts no job", count() === before);
@@ -80,7 +84,7 @@ async function testPromotion(tools, { good, weak, data }) {
   await page.select("dialog [name=other]", "1");
   await page.type("dialog [name=tokens]", "11");
   await press("dialog .primary");
-  await shows("#notice", /job \d+ and job \d+ have ended/);
+  await shows("#notice", /submitted as job \d+ and job \d+/);
   const tests = () =>
     page.$$eval("#versions .test", (all) => all.filter((it) => /gate\.jsonl/.test(it.textContent)).length);
   await wait("the scores of both versions", async () => (await tests()) === 2, 120);

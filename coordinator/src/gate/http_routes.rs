@@ -221,7 +221,7 @@ Times are in milliseconds, under keys that end with `_ms`, and `location` has `h
 The reply has the `jobs` with a stored result, newest first: yours, or all for an admin.
 Each job has a `result_kind`, and `total` counts the jobs on all pages.
 `result_warnings` is as in a comparison.
-`evaluated_rows` has the `job`, the `user` and the file's `name` of the page's newest evaluation of each set of rows.
+`evaluated_rows` has the `job`, the `user` and the file's `name` for each set of rows that [`rows_of`](#evaluate-versions) takes, among the page's newest 200 evaluations.
 The query takes these keys:
 
 - `shared`: with `true`, also the results that other users have shared with you.
@@ -449,6 +449,7 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
 - `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.
 
 A test has `job`, `data`, `rows`, `settings`, `scores`, `base_scores`, `mark` and `kept`.
+Its `rows_key` is equal for tests of the same file, unless only one version was trained on all of its rows, and `null` if the file is not known.
 `validation` and `scores` are lists of `name` and `value`, with the main score first, and
 `base_scores` has values by name.
 The other keys mean what they do [in the output of `model show`](json.md#a-version).",
@@ -614,6 +615,8 @@ them as a page of the fleet.",
             rule: DOWNLOAD,
             text: "\
 The reply is a tar archive with all files of the repository in one folder, such as `jobs-12`.
+For a job it also has `trained_prompts.hashes`, as a pulled folder does.
+[`adapters publish`](cli.md#fleetune-adapters-publish) copies only the files that are fit to publish.
 The hub itself has no such route.",
         },
         RouteRow {

@@ -36,13 +36,15 @@ impl Piece {
 /// client sees when a file that cannot be read breaks it off.
 pub(super) fn reply(
     downloads: Downloads,
-    Described { commit, texts }: &Described,
+    Described { commit, texts, trained_prompts }: &Described,
     words: &[&str],
     now_ms: u64,
 ) -> Result<Response, Error> {
     let folder = folder_name(words);
     let text_of = |file: &ArtifactFile| texts.get(file.name.as_str()).cloned();
-    let pieces = pieces(&folder, &commit.files, text_of, now_ms / 1000)
+    // Without the hashes, an evaluation of the folder would count the rows that it has learned.
+    let files = Vec::from_iter(commit.files.iter().chain(trained_prompts).cloned());
+    let pieces = pieces(&folder, &files, text_of, now_ms / 1000)
         .map_err(|error| Error::Internal(format!("writing an archive: {error}")))?;
     let headers = [
         (header::CONTENT_LENGTH, pieces.iter().map(Piece::size).sum::<u64>().to_string()),

@@ -21,9 +21,15 @@ pub(super) struct Described {
     pub(super) commit: Commit,
     /// Their contents by name.
     pub(super) texts: BTreeMap<&'static str, String>,
+    /// Hashes of a job's trained prompts, which no commit has. They are sought only with the card.
+    pub(super) trained_prompts: Option<ArtifactFile>,
 }
 
 impl Described {
+    fn bare(commit: Commit) -> Self {
+        Self { commit, texts: BTreeMap::new(), trained_prompts: None }
+    }
+
     /// Adds the files that a request for `path` needs; all for an empty one.
     pub(super) async fn new(
         coordinator: &Arc<Coordinator>,
@@ -31,7 +37,7 @@ impl Described {
         commit: &Commit,
         path: &str,
     ) -> Result<Self, Error> {
-        let mut described = Self { commit: commit.clone(), texts: BTreeMap::new() };
+        let mut described = Self::bare(commit.clone());
         if !needs_card(commit, path) {
             return Ok(described);
         }
@@ -43,7 +49,8 @@ impl Described {
         let mut weights = Artifact { kind, step: 0, files: commit.files.clone() };
         // No commit has this file, which tells the card how to read the prompt format.
         let mut saved = job.artifact.iter().chain(&job.checkpoint);
-        weights.files.extend(saved.find_map(|it| it.file(TRAINED_PROMPTS_FILE)).cloned());
+        described.trained_prompts = saved.find_map(|it| it.file(TRAINED_PROMPTS_FILE)).cloned();
+        weights.files.extend(described.trained_prompts.clone());
         let scores = model_card::TestScores::LeftOut;
         let readme = model_card::readme(coordinator, caller, &job, &weights, scores).await?;
         described.add(README, readme);
@@ -58,7 +65,7 @@ impl Described {
         path: &str,
     ) -> Result<Self, Error> {
         let card = card.filter(|_| needs_card(&commit, path));
-        let mut described = Self { commit, texts: BTreeMap::new() };
+        let mut described = Self::bare(commit);
         if let Some(card) = model_card::card_of_version(coordinator, card.as_ref()).await? {
             described.add(README, card.markdown());
         }

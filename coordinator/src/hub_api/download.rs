@@ -37,7 +37,7 @@ impl Downloads {
     /// Answers GET or HEAD for a file of a commit.
     pub(super) async fn reply(
         &self,
-        Described { commit, texts }: &Described,
+        Described { commit, texts, .. }: &Described,
         path: &str,
         method: &Method,
         request: &HeaderMap,

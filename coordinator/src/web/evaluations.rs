@@ -225,19 +225,22 @@ pub(super) async fn data_input(
 
 fn check_new_rows(name: &str, content: &[u8]) -> Result<(), Error> {
     let why = if name.contains('/') || EvalFile::of_data(name).is_some() || is_image_pack(name) {
-        "expected a name of rows without a folder"
+        "is not a name of rows without a folder"
     } else if may_name_plain_text(name) {
-        "and this route reads no plain text; `fleetune eval --fleet` does"
+        "may be prose, and the coordinator reads no plain text; give a table the extension .csv, or \
+         run `fleetune eval --fleet`"
     } else if content.trim_ascii().is_empty() {
-        "and that file is empty"
+        "is empty"
     } else {
         return Ok(());
     };
-    Err(Error::Invalid(format!("`file` is `{name}`, {why}")))
+    Err(Error::Invalid(format!("the file `{name}` {why}")))
 }
 
 /// Returns the files with the rows of an evaluation `job`.
-fn stored_rows(EvaluationJob { job, evaluation }: &EvaluationJob) -> Result<Vec<Input>, Error> {
+pub(super) fn stored_rows(
+    EvaluationJob { job, evaluation }: &EvaluationJob,
+) -> Result<Vec<Input>, Error> {
     let rows = Vec::from_iter(evaluation.rows().cloned());
     let why = if !job.kind().makes_scores() {
         "is no evaluation"

@@ -171,7 +171,7 @@ fn version_json(it: &VersionLine) -> Value {
         json!({
             "job": test.evaluation, "data": test.rows_name, "rows": test.rows, "settings": test.settings,
             "scores": scores_json(test.main.as_ref(), &test.values), "base_scores": test.base_values,
-            "mark": test.mark, "kept": !it.tests_not_kept.contains(&test.evaluation),
+            "mark": test.mark, "rows_key": test.given_rows, "kept": !it.tests_not_kept.contains(&test.evaluation),
         })
     };
     json!({

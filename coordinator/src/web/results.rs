@@ -4,18 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::Query;
-use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::visitor;
+use super::evaluations::stored_rows;
 use super::job_list::FOUND_MAX;
 use super::questions::QUESTION_FILE;
 use super::{JsonReply, Visit};
 use crate::error::Error;
 use crate::requests::Views;
+use crate::requests::comparison::{Contents, with_settings};
+
+/// Number of the evaluations on a page whose rows are offered.
+const EVALUATIONS_READ: usize = 200;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -73,17 +77,18 @@ fn page(views: &Views<'_>, query: &ResultsQuery, wanted: ResultFilter) -> (Vec<J
     }
 }
 
-/// Returns the first evaluation among `jobs` for each set of rows. A question is no such set.
+/// Returns the first evaluation among `jobs` for each set of rows that can be used again. A question is no such set.
 fn evaluated_rows(views: &Views<'_>, jobs: &[JobSummary]) -> Vec<Value> {
-    let mut listed = BTreeSet::new();
+    let (mut listed, mut contents) = (BTreeSet::new(), Contents::new());
     let rows_of = |job: &JobSummary| {
-        let evaluation = JobEvaluation::of_spec(&views.job_spec(job.id).ok()?)?;
-        let name = evaluation.rows_name();
-        let is_new =
-            name != QUESTION_FILE && listed.insert((name.clone(), evaluation.row_hashes()));
+        let read = with_settings(&views.coordinator.blobs, &mut contents, views.job(job.id)?);
+        let (name, rows) = (read.evaluation.rows_name(), stored_rows(&read).ok()?);
+        let hashes = Vec::from_iter(rows.iter().map(|it| it.file.blob));
+        let is_new = name != QUESTION_FILE && listed.insert(hashes);
         is_new.then(|| json!({"job": job.id, "user": job.user, "name": name}))
     };
-    jobs.iter().filter(|job| job.job_kind.makes_scores()).filter_map(rows_of).collect()
+    let evaluations = jobs.iter().filter(|job| job.job_kind.makes_scores());
+    evaluations.take(EVALUATIONS_READ).filter_map(rows_of).collect()
 }
 
 /// Returns results, and what their recipes call their inputs.

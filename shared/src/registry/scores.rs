@@ -42,7 +42,7 @@ pub struct TestScores {
     pub mark: Option<String>,
     /// Digest of the rows before the trained ones were left out, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    given_rows: Option<String>,
+    pub given_rows: Option<String>,
     /// Conditions of each score, with digests in place of texts and hashes.
     conditions: BTreeMap<String, Vec<(Aspect, Condition)>>,
 }

@@ -26,7 +26,7 @@ function RowFields() {
     ${!stored && html`<label>File with the columns of the training data, up to ${size(FILE_BYTES_MAX)}<input type="file" name="file" required /></label>`}
     ${stored && html`<p class="muted small">The settings of job ${stored} are not used.</p>`}
     <label>Built-in scorers, with commas; needed if the training had scorers<input name="scorers" placeholder="such as rougeL" autocomplete="off" autocapitalize="none" /></label>
-    <label>Most tokens of an answer<input type="number" name="tokens" min="1" step="1" placeholder="as the expected answers need" /></label>`;
+    <label>Maximum length of an answer, in tokens<input type="number" name="tokens" min="1" step="1" placeholder="as the expected answers need" /></label>`;
 }
 
 /** @param {Record<string, HTMLInputElement>} fields */

@@ -38,8 +38,11 @@ export function measured(n) {
   return number(n, size >= 1000 ? 0 : size >= 100 ? 1 : 4);
 }
 
-/** @param {string} text */
-export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/**
+ * Begins a text with a capital, unless its first word is the name of a file.
+ * @param {string} text
+ */
+export const capital = (text) => (/^\S*\.\w/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 
 /** @param {string} metric */
 export const withoutEval = (metric) => metric.replace(/^eval_/, "");

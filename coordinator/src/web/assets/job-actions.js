@@ -82,7 +82,7 @@ const test = (job) =>
   askForTest({
     title: `Test the result of job ${job.id}`,
     route: `/api/jobs/${job.id}/evaluations`,
-    body: html`<p class="muted">A new job asks it as it was asked in training, and scores its answers.</p>`,
+    body: html`<p class="muted">An evaluation job scores it on these rows, with the prompt format of its training. Rows that it was trained on are left out.</p>`,
     outcome: ([id]) => ({ text: `Job ${id} tests job ${job.id}.`, next: `/jobs/${id}` }),
   });
 

@@ -23,16 +23,24 @@ export const testVersions = (model) =>
     body: html`<label>Version <select name="version">${versionOptions(model.versions)}</select></label>
       <label>Beside <select name="other"><option value="">no other version</option>${versionOptions(model.versions)}</select></label>`,
     keysOf: ({ version, other }) => ({ versions: [...new Set([version.value, other.value])].filter(Boolean).join() }),
-    outcome: (ids) => ({
-      text: `The scores appear here once ${ids.map((id) => `job ${id}`).join(" and ")} ${ids.length > 1 ? "have" : "has"} ended.`,
-    }),
+    outcome: (ids) => ({ text: `The test is submitted as ${ids.map((id) => `job ${id}`).join(" and ")}.` }),
   });
 
 /** A gate takes no more files. */
 const TESTS_MAX = 8;
 
 /**
- * Returns a pair of readable evaluations for each name of a file that both versions were tested on: the newest pair with
+ * The key is unknown for an old test, and differs for a marked one whose rows were all trained on. The gate then says
+ * whether two files of one name can be compared.
+ * @param {VersionTest} a
+ * @param {VersionTest} b
+ */
+const mayShareRows = (a, b) =>
+  (a.rows_key !== null && a.rows_key === b.rows_key) ||
+  (a.data === b.data && [a, b].some(({ rows_key, mark }) => rows_key === null || mark));
+
+/**
+ * Returns a pair of readable evaluations for each set of rows that both versions were tested on: the newest pair with
  * equal settings, or else the newest.
  * @param {Model} model
  * @param {number} candidate
@@ -45,15 +53,17 @@ function commonTests({ versions, readable_jobs }, candidate, incumbent) {
   });
   const pairs = own.flatMap((test) =>
     others
-      .filter(({ data }) => data === test.data)
+      .filter((other) => mayShareRows(test, other))
       .map((other) => ({
+        key: test.rows_key ?? test.data,
         data: test.data,
+        mark: test.mark ?? other.mark,
         candidate: test.job,
         incumbent: other.job,
-        areAlike: `${test.settings}` === `${other.settings}`,
+        areAlike: test.rows_key === other.rows_key && `${test.settings}` === `${other.settings}`,
       })),
   );
-  const files = Map.groupBy(pairs, ({ data }) => data).values();
+  const files = Map.groupBy(pairs, ({ key }) => key).values();
   return [...files].map((all) => all.find(({ areAlike }) => areAlike) ?? all[0]).slice(0, TESTS_MAX);
 }
 
@@ -62,9 +72,10 @@ function GateFields({ model, from }) {
   const candidates = model.versions.filter(({ version }) => version !== from);
   const [chosen, setChosen] = useState(candidates[0].version);
   const demands = commonTests(model, chosen, from).map(
-    ({ data, candidate, incumbent }) =>
+    ({ data, mark, candidate, incumbent }) =>
       html`<label key=${candidate}>On ${visible(data)} (jobs ${candidate} and ${incumbent}) <select name="demand-${candidate}">
-        <option value="better">it must be better</option><option value="no_worse">it must be no worse</option><option value="">leave this file out</option></select></label>`,
+        <option value="better">it must be better</option><option value="no_worse">it must be no worse</option><option value="">leave this file out</option></select>
+        ${mark && html`<div class="warn small">${visible(mark)}</div>`}</label>`,
   );
   const none = html`<p class="warn" role="status">Versions ${chosen} and ${from} have no test on the same file. “Test versions” makes one.</p>`;
   return html`<p class="muted">The alias moves only if the version meets each demand against version ${from}.</p>

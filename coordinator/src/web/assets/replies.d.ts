@@ -508,6 +508,7 @@ interface VersionTest {
   scores: NamedScore[];
   base_scores: Numbers;
   mark: string | null;
+  rows_key: string | null;
   kept: boolean;
 }
 interface Version {

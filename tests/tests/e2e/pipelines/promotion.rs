@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_tests::wait_until;
 use serde_json::{Value, json};
 
@@ -179,6 +178,8 @@ fn http_alone_evaluates_two_versions_without_their_learned_rows_and_promotes() {
     assert_eq!(promote_if("no_worse"), json!([200, "promoted"]));
     let (_, model) = api.get("/registry/m");
     assert_eq!(model["aliases"], json!({"prod": 2}));
+    let keys = [0, 1].map(|at| model["versions"][at]["tests"][0]["rows_key"].as_str());
+    assert!(keys[0].is_some() && keys[0] == keys[1], "each has left out other rows: {model}");
     let evidence = model["history"][0]["evidence"][0].as_str().unwrap();
     let start = "no worse on test.jsonl: rougeL 0.0000 to 0.0000 (lower is better, 5 rows";
     assert!(evidence.starts_with(start), "{evidence}");
@@ -273,14 +274,20 @@ fn a_result_gets_the_scores_of_the_command_line_on_a_new_and_on_a_stored_file() 
     let (status, reply) = evaluate(1, "file=all.jsonl", &(marked("train") + &marked("test")));
     assert!(status == 400 && reply.to_string().contains("the column `split` marks"), "{reply}");
 
+    assert_eq!(evaluate(1, "file=learned.jsonl", &rows(&["zinc"])).1["ids"], json!([6]));
+    scores(6);
+    let tests = api.get("/jobs/1").1["tests"].clone();
+    let marks = Vec::from_iter(tests.as_array().unwrap().iter().map(|it| it["mark"].as_str()));
+    assert_eq!(marks.last(), Some(&Some("measured on trained rows")), "{tests}");
+    assert_ne!(marks.first(), marks.last(), "{tests}");
+
     let mut archive = tar::Archive::new(api.fetch("/models/jobs/1/archive/main"));
     archive.unpack(lab.0.folder()).unwrap();
     lab.run("adapters pull 1 --out pulled", 0, "");
     let [unpacked, pulled] = ["jobs-1", "pulled"].map(|it| lab.0.folder().join(it));
     let weights = |folder: &Path| fs::read(folder.join("adapter_model.safetensors")).unwrap();
     assert!(weights(&unpacked) == weights(&pulled) && unpacked.join("README.md").exists());
-    assert!(pulled.join(TRAINED_PROMPTS_FILE).exists());
-    assert!(!unpacked.join(TRAINED_PROMPTS_FILE).exists(), "an archive is made to be passed on");
+    assert_eq!(lab.json("eval jobs-1 --data test.jsonl")[0]["rows"], 4, "without the trained row");
 
     for format in ["markdown", "latex"] {
         lab.run(&format!("compare 1 --{format} table.{format}"), 0, "");
