@@ -89,7 +89,8 @@ fn a_long_answer_counts_as_wrong_in_training_and_in_an_evaluation() {
     let found = Evaluated::of(Some(&run.order.out), &rows, json!({}));
     assert_eq!(found.score("exact_match"), Some(0.5));
     found.says("count as wrong: 1 of 2");
-    assert_eq!(found.read("score_marks.json"), [json!({"result": mark, "base": mark})]);
+    let own = format!("{mark}; measured on trained rows");
+    assert_eq!(found.read("score_marks.json"), [json!({"result": own, "base": mark})]);
     assert_eq!(found.rules(), r#"{"corrections":["long_answers"]}"#);
     assert_eq!(run.bytes("score_rules.json"), format!("{}\n", found.rules()).as_bytes());
     let answers = found.read("answers.jsonl");
