@@ -252,7 +252,7 @@ impl JobEvaluation {
             && choice(self) == choice(other)
     }
 
-    /// Returns whether it is known to read all rows of its files, without an option for their format.
+    /// Returns whether the evaluation is known to read all rows of its files, without an option for their format.
     #[must_use]
     pub fn reads_files_whole(&self) -> bool {
         let keys = ["limit", "sample", "encoding", "quoting", "sample_by"];

@@ -87,7 +87,7 @@ pub(crate) async fn testable_result<'a>(
     Ok(result)
 }
 
-/// What is known of the training of some weights.
+/// Facts about the training of some weights.
 struct Training<'a> {
     /// Name of the weights in messages.
     name: String,
@@ -98,7 +98,7 @@ struct Training<'a> {
 }
 
 impl Training<'_> {
-    /// Returns its recipe, or an error if a test needs more than rows and built-in scorers.
+    /// Returns the recipe of the training, or an error if a test needs more than rows and built-in scorers.
     async fn testable_recipe(
         &self,
         coordinator: &Arc<Coordinator>,
@@ -122,7 +122,7 @@ impl Training<'_> {
         Err(Error::Invalid(format!("{name} was trained {why}")))
     }
 
-    /// Returns whether its `recipe` names tools, or its prompt format has their schemas.
+    /// Returns whether the `recipe` names tools, or the saved prompt format has their schemas.
     async fn has_tools(
         &self,
         coordinator: &Arc<Coordinator>,

@@ -33,7 +33,7 @@ pub(crate) async fn readme(
     Ok(card(coordinator, caller, job, weights, scores).await?.markdown())
 }
 
-/// Returns the card of which that file is the text.
+/// Returns the model card for weights of a job, after a read barrier.
 pub(crate) async fn card(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,

@@ -49,7 +49,7 @@ async function rowsOf({ stored, file }) {
  * @param {object} test
  * @param {string} test.title
  * @param {string} test.route
- * @param {Shown} test.body What precedes the choice of the rows.
+ * @param {Shown} test.body Content that precedes the choice of the rows.
  * @param {(fields: Record<string, HTMLInputElement>) => import("./address.js").Keys} [test.keysOf]
  * @param {(ids: number[]) => import("./actions.js").Outcome} test.outcome
  */
