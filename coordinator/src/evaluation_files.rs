@@ -60,14 +60,14 @@ impl ScorerCache {
         self.scorers.get(blobs, file, |it| ScorerList::read(serde_json::from_slice(it).ok()?).ok())
     }
 
-    /// Returns the mark of the scores of a job's result, if a setting has spoiled some rows.
+    /// Returns the mark of the scores of a job's result, if it has spoiled or trained rows.
     pub(crate) fn mark_of(&self, blobs: &BlobStore, job: &Job) -> Option<String> {
         let Phase::Succeeded { artifact, .. } = &job.phase else { return None };
         let file = artifact.file(ScoreMarks::FILE)?.blob;
         let read = || self.marks.get(blobs, file, |it| serde_json::from_slice(it).ok());
         match job.has_result().then(read).flatten() {
             Some(marks) => marks.result.clone().or_else(|| marks.validation.clone()),
-            None => Some("its log warns of spoiled rows".into()),
+            None => Some("its log warns about its rows".into()),
         }
     }
 }

@@ -50,7 +50,7 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
     assert_eq!(references(&before), ["model:m@1", "model:m@2"]);
     assert_eq!(
         before["warnings"][0],
-        "model:m@1 on `rows.jsonl`: the token limit spoils 1 of 1 rows; measured on trained rows"
+        "model:m@1, model:m@2 on `rows.jsonl`: the token limit spoils 1 of 1 rows; measured on trained rows"
     );
     lab.run("compare model:m --metric exact_match@rows.jsonl", 0, "is within the noise");
 

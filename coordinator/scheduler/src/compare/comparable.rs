@@ -126,6 +126,21 @@ impl Unlike {
     }
 }
 
+/// Returns a warning for each mark that scores have on one set of rows, such as `measured on trained rows`.
+/// `marked` has the rows of the table, each with the name of its measured rows and its mark.
+pub(super) fn mark_warnings<'a, S: Subject>(
+    marked: impl Iterator<Item = (S, &'a str, &'a str)>,
+) -> Vec<String> {
+    let mut subjects: BTreeMap<_, BTreeSet<S>> = BTreeMap::new();
+    for (of, rows_name, mark) in marked {
+        subjects.entry((rows_name, mark)).or_default().insert(of);
+    }
+    let warning = |((rows_name, mark), of): ((&str, &str), BTreeSet<S>)| {
+        format!("{} on `{rows_name}`: {mark}", S::name(&Vec::from_iter(of)))
+    };
+    subjects.into_iter().map(warning).collect()
+}
+
 /// Returns a warning for each condition in which the scores of one column differ.
 ///
 /// Each evaluation comes with the job that a table shows it under. They are oldest first, and a

@@ -11,7 +11,7 @@ use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 
 use super::columns::column_of;
-use super::comparable::{EvaluationJob, unlike_evaluations};
+use super::comparable::{EvaluationJob, mark_warnings, unlike_evaluations};
 use super::files::tagged;
 use super::replaced::replaced_warning;
 use super::report::{Measurement, Metric, MetricSource};
@@ -59,6 +59,24 @@ pub(super) fn of_evaluations(runs: &[WholeRun]) -> (Vec<String>, Vec<String>) {
     let mut warnings = Vec::from_iter(replaced_warning(evaluations.iter().copied()));
     warnings.extend(unlike.warnings("evaluations"));
     (unlike.names().collect(), warnings)
+}
+
+/// Returns the marks of the test scores that the table has.
+pub(super) fn marks_of_tests(runs: &[WholeRun]) -> Vec<String> {
+    let (names, mut marks) = (data_names(runs), BTreeMap::new());
+    for run in runs {
+        for test in scoring(run) {
+            let rows_name = &names[&test.evaluation.column_hashes()];
+            for (score, _) in test.scores() {
+                marks.insert((run.job.id, rows_name, score), &test.job.score_mark);
+            }
+        }
+    }
+    mark_warnings(
+        marks.into_iter().filter_map(|((of, rows_name, _), mark)| {
+            Some((of, rows_name.as_str(), mark.as_deref()?))
+        }),
+    )
 }
 
 /// Returns the test scores among `metrics`.

@@ -12,7 +12,7 @@ use fleetune_shared::registry::{ModelName, ModelView, TestScores, VersionId, Ver
 use serde_json::json;
 
 use super::columns::{column_of, score_in};
-use super::comparable::{Score, Unlike, unlike_scores};
+use super::comparable::{Score, Unlike, mark_warnings, unlike_scores};
 use super::contest::{CONTENDERS_MAX, is_of_answers};
 use super::metrics::{distinct_names, no_ranking_warning, usual_goal};
 use super::order::{self, UnknownColumn};
@@ -90,7 +90,7 @@ pub fn compare_scored(
     comparison.warnings.extend(unlike.warnings("evaluations"));
     let of_order = [order_warning(&comparison), no_ranking_warning(&ranking)];
     comparison.warnings.extend(of_order.into_iter().flatten());
-    comparison.warnings.extend(mark_warnings(all, &names));
+    comparison.warnings.extend(marks_of_tests(all, &names));
     Ok(comparison)
 }
 
@@ -274,19 +274,16 @@ fn unlike_tests(all: &[Scored], names: &DataNames) -> Unlike {
 }
 
 /// Returns the marks of the test scores that the table has.
-fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
+fn marks_of_tests(all: &[Scored], names: &DataNames) -> Vec<String> {
     let mut marks = BTreeMap::new();
     for scored in all {
         for (test, name, _) in scored.test_scores() {
             marks.insert((&scored.row.of, &names[&column_key(test, name)], name), &test.mark);
         }
     }
-    let marks = marks.into_iter();
-    marks
-        .filter_map(|((of, column, _), mark)| {
-            Some(format!("{of} on `{column}`: {}", mark.as_ref()?))
-        })
-        .collect()
+    mark_warnings(marks.into_iter().filter_map(|((of, rows_name, _), mark)| {
+        Some((of.clone(), rows_name.as_str(), mark.as_deref()?))
+    }))
 }
 
 #[cfg(test)]

@@ -55,6 +55,7 @@ pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, Unkn
     order::sort(&mut comparison, runs, order.sort.as_deref())?;
     let of_order = [verdict::order_warning(&comparison), metrics::no_ranking_warning(&ranking)];
     comparison.warnings.extend(of_order.into_iter().flatten());
+    comparison.warnings.extend(metrics::marks_of_tests(runs));
     Ok(comparison)
 }
 

@@ -549,3 +549,19 @@ fn a_repeated_evaluation_gets_a_warning_if_it_hides_another_value() {
                    of jobs 2, 3, see `fleetune job show 3`";
     assert_eq!(compared(&runs).warnings, [warning]);
 }
+
+#[test]
+fn the_marks_of_the_shown_test_scores_are_warnings() {
+    let evaluation = |mark: Option<&str>| {
+        let mut job = run(9, json!({}), &[]).job;
+        (job.inputs, job.score_mark) = (vec![data("quiz", 5)], mark.map(Into::into));
+        job.summary.as_mut().unwrap().results.insert("acc".into(), 0.5);
+        EvaluationJob::from(job)
+    };
+    let mut runs = [1, 2, 3].map(|id| run(id, json!({}), &[1.0]));
+    for run in &mut runs {
+        run.evaluations.push(evaluation(Some("measured on trained rows")));
+    }
+    runs[2].evaluations.push(evaluation(None));
+    assert_eq!(compared(&runs).warnings, ["jobs 1, 2 on `quiz`: measured on trained rows"]);
+}
