@@ -615,7 +615,7 @@ them as a page of the fleet.",
             rule: DOWNLOAD,
             text: "\
 The reply is a tar archive with all files of the repository in one folder, such as `jobs-12`.
-For a job it also has `trained_prompts.hashes`, as a pulled folder does.
+It also has `trained_prompts.hashes`, as a pulled folder does.
 [`adapters publish`](cli.md#fleetune-adapters-publish) copies only the files that are fit to publish.
 The hub itself has no such route.",
         },

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use fleetune_card::{GITIGNORE, IGNORED, README};
 use fleetune_scheduler::repos::{Commit, Source};
 use fleetune_scheduler::state::Refusal;
+use fleetune_shared::registry::ModelVersion;
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize};
 
@@ -16,12 +17,29 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, model_card, views};
 
+/// Files of a registered version.
+pub(super) struct VersionFiles {
+    commit: Commit,
+    card: Option<ArtifactFile>,
+    /// File that stands for the hashes of its trained prompts, and says that they are withheld.
+    trained_prompts: Option<ArtifactFile>,
+}
+
+impl VersionFiles {
+    pub(super) fn new(commit: Commit, version: &ModelVersion) -> Self {
+        let mut own = version.weights.own_files().iter();
+        let trained_prompts = own.find(|it| it.name.as_str() == TRAINED_PROMPTS_FILE).cloned();
+        let trained_prompts = trained_prompts.filter(|_| commit.source != Source::Base);
+        Self { commit, card: version.card.clone(), trained_prompts }
+    }
+}
+
 /// Commit with those files.
 pub(super) struct Described {
     pub(super) commit: Commit,
     /// Their contents by name.
     pub(super) texts: BTreeMap<&'static str, String>,
-    /// Hashes of a job's trained prompts, which no commit has. They are sought only with the card.
+    /// Hashes of the trained prompts, which no commit has. Those of a job are sought only with the card.
     pub(super) trained_prompts: Option<ArtifactFile>,
 }
 
@@ -58,14 +76,14 @@ impl Described {
         Ok(described)
     }
 
-    /// Does the same for the files of a version, whose card is the file `card`.
+    /// Does the same for the files of a version.
     pub(super) async fn of_version(
         coordinator: &Arc<Coordinator>,
-        (commit, card): (Commit, Option<ArtifactFile>),
+        VersionFiles { commit, card, trained_prompts }: VersionFiles,
         path: &str,
     ) -> Result<Self, Error> {
         let card = card.filter(|_| needs_card(&commit, path));
-        let mut described = Self::bare(commit);
+        let mut described = Self { trained_prompts, ..Self::bare(commit) };
         if let Some(card) = model_card::card_of_version(coordinator, card.as_ref()).await? {
             described.add(README, card.markdown());
         }

@@ -13,12 +13,11 @@ use fleetune_scheduler::registry::repo::ModelRepo;
 use fleetune_scheduler::repos::{self, Commit, RepoError, Revision, Source};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{self, Job, Refusal};
-use fleetune_shared::ArtifactFile;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::archive;
-use super::card::Described;
+use super::card::{Described, VersionFiles};
 use super::commits::{Commits, keep_on_others, read};
 use super::download::Downloads;
 use super::error::HubApiError;
@@ -74,8 +73,7 @@ struct Place {
 /// Files of a repository before their card is added.
 enum Found {
     OfJob(Arc<Commit>),
-    /// The files, and the file of the version's card.
-    OfVersion(Box<(Commit, Option<ArtifactFile>)>),
+    OfVersion(Box<VersionFiles>),
 }
 
 impl Hub {
@@ -110,7 +108,7 @@ impl Hub {
             found => found?,
         };
         caller.set_subject(&id);
-        let files = Box::new((commit, version.card.clone()));
+        let files = Box::new(VersionFiles::new(commit, version));
         Ok((Origin::of_version(&id, version), Found::OfVersion(files)))
     }
 

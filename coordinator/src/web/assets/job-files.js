@@ -30,7 +30,8 @@ function fileSection(job, title, artifact, weights) {
     ${artifact.files.map((file) => row(file.name, size(file.bytes)))}${getsCard && row(CARD, html`<span class="muted">model card</span>`)}</tbody></table>`;
   const archive =
     ["adapter", "model"].includes(artifact.kind) &&
-    html`<p class="more"><a class="button" id="archive-${weights ?? "result"}" href="/api/models/jobs/${job}/archive/${weights ?? "main"}" download="">Download the ${artifact.kind}</a></p>`;
+    html`<p class="more"><a class="button" id="archive-${weights ?? "result"}" href="/api/models/jobs/${job}/archive/${weights ?? "main"}" download="">Download the ${artifact.kind}</a></p>
+      <p class="muted small">The archive has hashes of the training prompts. <code>fleetune adapters publish</code> leaves them out.</p>`;
   return section(
     `files-${weights ?? "result"}`,
     title,

@@ -288,7 +288,12 @@ fn a_result_gets_the_scores_of_the_command_line_on_a_new_and_on_a_stored_file() 
     let weights = |folder: &Path| fs::read(folder.join("adapter_model.safetensors")).unwrap();
     assert!(weights(&unpacked) == weights(&pulled) && unpacked.join("README.md").exists());
     assert_eq!(lab.json("eval jobs-1 --data test.jsonl")[0]["rows"], 4, "without the trained row");
+    lab.run("model register 1 m", 0, "");
+    let mut archive = tar::Archive::new(api.fetch("/models/models/m/archive/main"));
+    archive.unpack(lab.0.folder()).unwrap();
+    lab.run("eval models-m --data test.jsonl", 0, "hides its training rows");
 
+    lab.run("compare 1", 0, "job 1 on `learned.jsonl`: measured on trained rows");
     for format in ["markdown", "latex"] {
         lab.run(&format!("compare 1 --{format} table.{format}"), 0, "");
         let written = fs::read_to_string(lab.0.folder().join(format!("table.{format}"))).unwrap();
