@@ -53,6 +53,7 @@ impl NewJob {
         let Work::Train { recipe: earlier } = work else {
             return Err(Error::Invalid(format!("job {from} trained no model")));
         };
+        let original = written_recipe(earlier.keys(), &inputs);
         if !self.as_written && file.chat_template_path.is_none() {
             inputs.retain(|it| file.chat_template.is_none() || it.slot() != InputSlot::Template);
             file = written_recipe(&file, &inputs);
@@ -62,7 +63,7 @@ impl NewJob {
         // Model and rows are those of the earlier job.
         let vision = earlier.keys().vision.as_deref().cloned();
         let earlier = written_recipe(earlier.keys(), &inputs);
-        let sweep_keys = label_of_copy(sweep_keys, &earlier, &file);
+        let sweep_keys = label_of_copy(sweep_keys, &original, &file);
         let recipe = Recipe::try_from(file).map_err(invalid)?.with_vision(vision);
         recipe.keys().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);

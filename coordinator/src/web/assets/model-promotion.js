@@ -30,14 +30,12 @@ export const testVersions = (model) =>
 const TESTS_MAX = 8;
 
 /**
- * The key is unknown for an old test, and differs for a marked one whose rows were all trained on. The gate then says
- * whether two files of one name can be compared.
+ * The key is unknown for an old test. The gate then says whether two files of one name can be compared.
  * @param {VersionTest} a
  * @param {VersionTest} b
  */
 const mayShareRows = (a, b) =>
-  (a.rows_key !== null && a.rows_key === b.rows_key) ||
-  (a.data === b.data && [a, b].some(({ rows_key, mark }) => rows_key === null || mark));
+  a.rows_key === null || b.rows_key === null ? a.data === b.data : a.rows_key === b.rows_key;
 
 /**
  * Returns a pair of readable evaluations for each set of rows that both versions were tested on: the newest pair with

@@ -64,6 +64,9 @@ async fn inputs_follow_the_changed_recipe() {
     let copy =
         again(&ann, 1, "name: other\nmax_length: 64\nweight_decay: 0.25", true).await.unwrap();
     assert_eq!(copy.sweep_keys, [("weight_decay".into(), "0.25".into())].into());
+    let of_page = again(&ann, 3, "chat_template: other", true).await.unwrap();
+    let of_script = again(&ann, 3, "chat_template: other", false).await.unwrap();
+    assert_eq!(of_script.sweep_keys, of_page.sweep_keys, "both have given up the template");
     let page = send(&ann, "GET /api/jobs/3", "").await;
     assert!(page["written_recipe_json"].as_str().unwrap().contains("my/t.jinja"));
     assert!(!page["job"]["recipe_json"].as_str().unwrap().contains("chat_template_path"));
