@@ -179,7 +179,7 @@ impl Leader {
         workers::join(&coordinator, now_ms).await;
         let last_job = coordinator.state(fleetune_scheduler::state::State::last_job);
         self.propose(&stages::advance(&coordinator, now_ms).await).await;
-        self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
+        self.advance_sweeps(now_ms).await;
         stages::inherit_journals(&coordinator, last_job).await;
         self.registrar.advance(&coordinator);
         self.notifier.check_sweeps(&coordinator);
@@ -197,6 +197,12 @@ impl Leader {
             effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));
         }
         self.awake_at = Instant::now();
+    }
+
+    /// Begins and continues trials, and ends the sweeps that have none left.
+    async fn advance_sweeps(&self, now_ms: u64) {
+        let _turn = self.coordinator.sweep_turn.lock().await;
+        self.propose(&self.coordinator.state(|state| sweep::decide(state, now_ms))).await;
     }
 
     /// Writes a reading of the clocks to the log, if one is due.

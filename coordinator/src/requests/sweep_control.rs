@@ -82,7 +82,7 @@ async fn add_values(
     })?;
     let _pinned = coordinator.require_copies(files).await?;
     caller.set_subject(format!("{name}, by {added} trials"));
-    once::propose(coordinator, caller, command).await?;
+    sweeps::propose_extension(coordinator, caller, command).await?;
     coordinator.blobs.mark_referenced(&blobs);
     Ok(AdjustmentReply { repeated: added, warnings })
 }

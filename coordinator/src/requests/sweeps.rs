@@ -13,6 +13,7 @@ use super::{once, views};
 use crate::coordinator::Coordinator;
 use crate::copies::Pinned;
 use crate::error::Error;
+use crate::tasks::spawn;
 
 /// Applies a change to a sweep, if the caller may change it.
 pub(crate) async fn apply(
@@ -34,8 +35,27 @@ pub(crate) async fn apply(
     };
     let now_ms = coordinator.clock.now_ms();
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
-    once::propose(coordinator, caller, command).await?;
+    if matches!(change, SweepChange::Extend { .. }) {
+        propose_extension(coordinator, caller, command).await?;
+    } else {
+        once::propose(coordinator, caller, command).await?;
+    }
     views::read(coordinator, caller, move |views| views.sweep(&name, Importances::Computed)).await?
+}
+
+/// Replicates a command that gives a sweep more trials. A task holds the turn, since the entry may
+/// reach the log after its request is given up.
+pub(super) async fn propose_extension(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    command: Command,
+) -> Result<(), Error> {
+    let (coordinator, caller) = (Arc::clone(coordinator), caller.clone());
+    let proposed = spawn(async move {
+        let _turn = coordinator.sweep_turn.lock().await;
+        once::propose(&coordinator, &caller, command).await
+    });
+    proposed.await.map_err(|error| Error::Internal(error.to_string()))?
 }
 
 /// Returns an error unless the coordinator runs the sweep and the caller may change it.

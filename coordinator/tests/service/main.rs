@@ -9,6 +9,7 @@ mod blobs;
 mod cluster;
 mod control;
 mod downloads;
+mod extensions;
 mod fleet_views;
 mod group_stops;
 mod job_views;
