@@ -67,7 +67,7 @@ impl ScorerCache {
         let read = || self.marks.get(blobs, file, |it| serde_json::from_slice(it).ok());
         match job.has_result().then(read).flatten() {
             Some(marks) => marks.result.clone().or_else(|| marks.validation.clone()),
-            None => Some("its log warns about its rows".into()),
+            None => Some(format!("the log of job {} warns about the rows", job.id)),
         }
     }
 }

@@ -616,6 +616,7 @@ them as a page of the fleet.",
             text: "\
 The reply is a tar archive with all files of the repository in one folder, such as `jobs-12`.
 It also has `trained_prompts.hashes`, as a pulled folder does.
+That file of a registered version only says that the hashes are withheld, and a base has none.
 [`adapters publish`](cli.md#fleetune-adapters-publish) copies only the files that are fit to publish.
 The hub itself has no such route.",
         },

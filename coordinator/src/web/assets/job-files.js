@@ -28,10 +28,11 @@ function fileSection(job, title, artifact, weights) {
   const getsCard = artifact.kind !== "report" && !artifact.files.some((file) => file.name === CARD);
   const table = html`<table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>
     ${artifact.files.map((file) => row(file.name, size(file.bytes)))}${getsCard && row(CARD, html`<span class="muted">model card</span>`)}</tbody></table>`;
+  const hasHashes = artifact.files.some((file) => file.name === "trained_prompts.hashes");
   const archive =
     ["adapter", "model"].includes(artifact.kind) &&
     html`<p class="more"><a class="button" id="archive-${weights ?? "result"}" href="/api/models/jobs/${job}/archive/${weights ?? "main"}" download="">Download the ${artifact.kind}</a></p>
-      <p class="muted small">The archive has hashes of the training prompts. <code>fleetune adapters publish</code> leaves them out.</p>`;
+      ${hasHashes && html`<p class="muted small">The archive has hashes of the training prompts. <code>fleetune adapters publish</code> leaves them out.</p>`}`;
   return section(
     `files-${weights ?? "result"}`,
     title,

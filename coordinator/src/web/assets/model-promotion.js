@@ -75,7 +75,7 @@ function GateFields({ model, from }) {
         <option value="better">it must be better</option><option value="no_worse">it must be no worse</option><option value="">leave this file out</option></select>
         ${mark && html`<div class="warn small">${visible(mark)}</div>`}</label>`,
   );
-  const none = html`<p class="warn" role="status">Versions ${chosen} and ${from} have no test on the same file. “Test versions” makes one.</p>`;
+  const none = html`<p class="warn" role="status">Versions ${chosen} and ${from} have no test on the same rows. “Test versions” makes one, from a file with rows that neither was trained on.</p>`;
   return html`<p class="muted">The alias moves only if the version meets each demand against version ${from}.</p>
     <label>Version <select name="version" value=${chosen} onChange=${(/** @type {Event} */ event) => setChosen(Number(controlOf(event).value))}>${versionOptions(candidates)}</select></label>
     ${demands.length > 0 ? demands : none}`;

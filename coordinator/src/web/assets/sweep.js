@@ -200,13 +200,15 @@ function summary({ sweep, comparable }) {
  * sweep stays useful if it fails.
  * @param {SweepReply} props
  */
-function TestScores({ sweep, jobs, tests_ended }) {
+function TestScores({ sweep, jobs, tests_ended, warnings }) {
   const canCompare = tests_ended > 0 && jobs.every((job) => !job.private);
   const stamp = `${tests_ended} ${jobs.filter(hasEnded).length}`;
   /** @type {import("./live.js").Live<CompareReply>} */
   const { data, error } = useLive(canCompare ? `/api/compare?sweep=${pathName}` : null, { isFixed: true, stamp });
   const failure = error && error.status !== 0 && warningLines([`The test scores cannot be shown: ${error.message}`]);
-  return html`${failure}${data && testScores(data, { sweep: sweep.name })}`;
+  const table = data && testScores(data, { sweep: sweep.name });
+  const ofTable = table && warningLines(data.warnings_brief.filter((it) => !warnings.includes(it)));
+  return html`${failure}${table}${ofTable}`;
 }
 
 /** @param {{ reply: SweepReply }} props */
