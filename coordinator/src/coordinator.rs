@@ -85,7 +85,7 @@ pub(crate) struct Coordinator {
     /// A removal holds it alone from its plan to its entry. Changes of tags and submissions with
     /// judges share it, so one that was acknowledged before a removal's entry protects its job.
     pub(crate) removal_turn: tokio::sync::RwLock<()>,
-    /// The dispatcher holds it from its decisions about sweeps to their entries, and so does an
+    /// The dispatcher holds this lock from its decisions about sweeps to their entries, and so does an
     /// extension for its entry. A decision to end a sweep thus knows of every earlier extension.
     pub(crate) sweep_turn: tokio::sync::Mutex<()>,
     /// Cancelled when the process stops.

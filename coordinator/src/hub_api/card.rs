@@ -39,7 +39,7 @@ pub(super) struct Described {
     pub(super) commit: Commit,
     /// Their contents by name.
     pub(super) texts: BTreeMap<&'static str, String>,
-    /// Hashes of the trained prompts, which no commit has. Those of a job are sought only with the card.
+    /// Hashes of the trained prompts, which no commit has. The hashes of a job are sought only with the card.
     pub(super) trained_prompts: Option<ArtifactFile>,
 }
 
