@@ -36,6 +36,7 @@ use crate::rules::CoordinatorRules;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
+use crate::sweep_turn::{SweepTurn, SweepTurns};
 use crate::tasks::spawn_blocking;
 use crate::uploads::PendingUploads;
 use crate::waits::Waits;
@@ -85,9 +86,7 @@ pub(crate) struct Coordinator {
     /// A removal holds it alone from its plan to its entry. Changes of tags and submissions with
     /// judges share it, so one that was acknowledged before a removal's entry protects its job.
     pub(crate) removal_turn: tokio::sync::RwLock<()>,
-    /// The dispatcher holds this lock from its decisions about sweeps to their entries, and so does an
-    /// extension for its entry. A decision to end a sweep thus knows of every earlier extension.
-    pub(crate) sweep_turn: tokio::sync::Mutex<()>,
+    pub(crate) sweep_turns: SweepTurns,
     /// Cancelled when the process stops.
     pub(crate) stopping: CancellationToken,
 }
@@ -187,6 +186,14 @@ impl Coordinator {
     /// Replicates a command and returns its reply.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, Error> {
         self.replicate(self.decide(command.clone())?).await
+    }
+
+    /// Waits until the state has all earlier decisions about sweeps, and keeps out further ones.
+    pub(crate) async fn sweep_turn(&self) -> Result<SweepTurn<'_>, Error> {
+        let barrier = async {
+            Box::pin(self.propose(&Command::Clock { now_ms: self.clock.now_ms() })).await.map(drop)
+        };
+        self.sweep_turns.take(barrier).await
     }
 
     /// Replicates a change of access, with the current time.

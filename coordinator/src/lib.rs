@@ -58,6 +58,7 @@ mod serving;
 mod sessions;
 mod settings;
 mod stored;
+mod sweep_turn;
 mod tasks;
 mod temporary;
 mod tls;

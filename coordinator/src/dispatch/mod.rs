@@ -201,7 +201,10 @@ impl Leader {
 
     /// Begins and continues trials, and ends the sweeps that have none left.
     async fn advance_sweeps(&self, now_ms: u64) {
-        let _turn = self.coordinator.sweep_turn.lock().await;
+        let _turn = match self.coordinator.sweep_turn().await {
+            Ok(turn) => turn,
+            Err(error) => return tracing::warn!(%error, "sweeps wait for the log"),
+        };
         self.propose(&self.coordinator.state(|state| sweep::decide(state, now_ms))).await;
     }
 

@@ -7,10 +7,12 @@ use fleetune_scheduler::state::{Refusal, State, Sweep};
 use fleetune_scheduler::sweep::control::{
     self, RetryCandidates, retry_candidates, set_concurrency, set_priority,
 };
+use fleetune_scheduler::sweep::extension;
 use fleetune_shared::sweep_control::{AdjustmentReply, SweepAdjustment};
 use fleetune_shared::{AnnotatedSubmission, Submission, SweepSpec};
 
 use super::caller::Caller;
+use super::sweeps::{find, input_files, propose_in_turn};
 use super::{once, secrets, submission, sweeps};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -26,21 +28,26 @@ pub(crate) async fn adjust(
     if once::receipt(coordinator, caller).is_some() {
         return Ok(AdjustmentReply::default());
     }
-    let command = match adjustment {
+    match adjustment {
         SweepAdjustment::Priority { priority } => {
             caller.set_subject(format!("{name} to priority {priority}"));
-            coordinator.state(|state| set_priority(state, find(state, name)?, priority))?
+            propose_in_turn(coordinator, caller, name, |state, sweep| {
+                Ok(vec![set_priority(state, sweep, priority)?])
+            })
+            .await?;
         }
         SweepAdjustment::Concurrency { trials } => {
             caller.set_subject(format!("{name} to {trials} trials at once"));
-            coordinator.state(|state| set_concurrency(find(state, name)?, trials))?
+            propose_in_turn(coordinator, caller, name, |_, sweep| {
+                Ok(vec![set_concurrency(sweep, trials)?])
+            })
+            .await?;
         }
         SweepAdjustment::AddValues { spec } => {
             return Box::pin(add_values(coordinator, caller, name, *spec)).await;
         }
         SweepAdjustment::Retry => return Box::pin(retry(coordinator, caller, name)).await,
-    };
-    once::propose(coordinator, caller, command).await?;
+    }
     Ok(AdjustmentReply::default())
 }
 
@@ -58,10 +65,6 @@ pub(crate) async fn spec(
     })
 }
 
-fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
-    state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
-}
-
 /// Gives a sweep a specification with more values or trials, after the checks of a submission.
 async fn add_values(
     coordinator: &Arc<Coordinator>,
@@ -73,16 +76,22 @@ async fn add_values(
     let spec = secrets::restored_sweep(spec, &stored);
     let spec = SweepSpec { name: name.to_owned(), user: stored.user, ..spec };
     let (spec, warnings) = submission::admitted_sweep(coordinator, caller, spec).await?;
-    let files = spec.inputs.iter().flat_map(|inputs| &inputs.files).map(|it| it.file.clone());
-    let files = Vec::from_iter(files);
+    let files = input_files(&spec);
     let blobs = files.iter().map(|file| file.blob).collect();
-    let now_ms = coordinator.clock.now_ms();
-    let (command, added) = coordinator.state(|state| {
-        fleetune_scheduler::sweep::extension::add_values(state, find(state, name)?, spec, now_ms)
-    })?;
+    let decide = |state: &State, sweep: &Sweep| {
+        extension::add_values(state, sweep, spec.clone(), coordinator.clock.now_ms())
+    };
+    // A request that is refused anyway waits neither for copies nor for the turn.
+    coordinator.state(|state| decide(state, find(state, name)?))?;
     let _pinned = coordinator.require_copies(files).await?;
-    caller.set_subject(format!("{name}, by {added} trials"));
-    sweeps::propose_extension(coordinator, caller, command).await?;
+    let mut added = 0;
+    propose_in_turn(coordinator, caller, name, |state, sweep| {
+        let command;
+        (command, added) = decide(state, sweep)?;
+        caller.set_subject(format!("{name}, by {added} trials"));
+        Ok(vec![command])
+    })
+    .await?;
     coordinator.blobs.mark_referenced(&blobs);
     Ok(AdjustmentReply { repeated: added, warnings })
 }
@@ -145,8 +154,9 @@ async fn retry(
         reply.warnings.push(format!("{missing} of {wanted} trials still cannot run: {why}"));
     }
     caller.set_subject(format!("{name}, to repeat {} trials", repeated.len()));
-    let command = coordinator
-        .state(|state| find(state, name).map(|sweep| control::retry(state, sweep, repeated)))?;
-    once::propose(coordinator, caller, command).await?;
+    propose_in_turn(coordinator, caller, name, |state, sweep| {
+        Ok(vec![control::retry(state, sweep, repeated)])
+    })
+    .await?;
     Ok(reply)
 }

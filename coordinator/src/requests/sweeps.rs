@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::state::{Command, Refusal};
+use fleetune_scheduler::state::{Command, Refusal, State, Sweep};
 use fleetune_scheduler::sweep::check_extension;
 use fleetune_scheduler::sweep::control::keep_pipelines;
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{SweepChange, SweepView, job_ranges};
+use fleetune_shared::{ArtifactFile, SweepChange, SweepSpec, SweepView, job_ranges};
 
 use super::caller::Caller;
 use super::{once, views};
 use crate::coordinator::Coordinator;
-use crate::copies::Pinned;
 use crate::error::Error;
-use crate::tasks::spawn;
 
 /// Applies a change to a sweep, if the caller may change it.
 pub(crate) async fn apply(
@@ -23,39 +21,42 @@ pub(crate) async fn apply(
     change: SweepChange,
 ) -> Result<SweepView, Error> {
     require_changeable(coordinator, caller, &name).await?;
-    let _pinned = match (change, once::receipt(coordinator, caller)) {
-        (SweepChange::Extend { trials }, None) => {
-            let pinned = require_extensible(coordinator, &name, trials).await?;
-            if let Some(keep) = coordinator.state(|state| keep_pipelines(state, &name)) {
-                Box::pin(coordinator.propose(&keep)).await?;
-            }
-            Some(pinned)
-        }
-        _ => None,
-    };
     let now_ms = coordinator.clock.now_ms();
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
-    if matches!(change, SweepChange::Extend { .. }) {
-        propose_extension(coordinator, caller, command).await?;
-    } else {
-        once::propose(coordinator, caller, command).await?;
+    match (change, once::receipt(coordinator, caller)) {
+        (SweepChange::Extend { trials }, None) => {
+            Box::pin(extend(coordinator, caller, &name, trials, command)).await?;
+        }
+        _ => once::propose(coordinator, caller, command).await?,
     }
     views::read(coordinator, caller, move |views| views.sweep(&name, Importances::Computed)).await?
 }
 
-/// Replicates a command that gives a sweep more trials. A task holds the turn, since the entry may
-/// reach the log after its request is given up.
-pub(super) async fn propose_extension(
-    coordinator: &Arc<Coordinator>,
+/// Replicates the commands that `decide` returns for the current state of a sweep. The last command is
+/// the change of the request. `decide` is not called if an earlier attempt of the request was applied.
+pub(super) async fn propose_in_turn(
+    coordinator: &Coordinator,
     caller: &Caller,
-    command: Command,
+    name: &str,
+    decide: impl FnOnce(&State, &Sweep) -> Result<Vec<Command>, Refusal>,
 ) -> Result<(), Error> {
-    let (coordinator, caller) = (Arc::clone(coordinator), caller.clone());
-    let proposed = spawn(async move {
-        let _turn = coordinator.sweep_turn.lock().await;
-        once::propose(&coordinator, &caller, command).await
-    });
-    proposed.await.map_err(|error| Error::Internal(error.to_string()))?
+    let turn = coordinator.sweep_turn().await?;
+    if once::receipt(coordinator, caller).is_some() {
+        return Ok(());
+    }
+    let mut commands = coordinator.state(|state| decide(state, find(state, name)?))?;
+    let Some(change) = commands.pop() else { return Ok(()) };
+    let proposal = async {
+        for command in &commands {
+            coordinator.propose(command).await?;
+        }
+        once::propose(coordinator, caller, change).await
+    };
+    turn.end_with(Box::pin(proposal)).await
+}
+
+pub(super) fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
+    state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
 }
 
 /// Returns an error unless the coordinator runs the sweep and the caller may change it.
@@ -80,23 +81,37 @@ pub(super) async fn require_changeable(
     Ok(())
 }
 
-/// Returns an error unless the additional trials would begin and find their files.
-async fn require_extensible(
+/// Replicates the `command` that adds trials, if these would begin and find their files.
+async fn extend(
     coordinator: &Arc<Coordinator>,
+    caller: &Caller,
     name: &str,
     trials: u64,
-) -> Result<Pinned, Error> {
+    command: Command,
+) -> Result<(), Error> {
+    let check = |state: &State, sweep: &Sweep| {
+        check_extension(state, sweep, trials, coordinator.clock.now_ms())
+    };
+    // A request that is refused anyway waits neither for copies nor for the turn.
     let files = coordinator.state(|state| {
-        let sweep = state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?;
-        check_extension(state, sweep, trials, coordinator.clock.now_ms())?;
-        let inputs = sweep.spec.inputs.iter().flat_map(|inputs| &inputs.files);
-        Ok::<_, Error>(inputs.map(|input| input.file.clone()).collect())
+        let sweep = find(state, name)?;
+        check(state, sweep).map(|()| input_files(&sweep.spec))
     })?;
-    match coordinator.require_copies(files).await {
+    let _pinned = match coordinator.require_copies(files).await {
         Err(Error::Unready(_)) => {
             let why = "cannot be extended: its model or data was removed; start a new sweep";
-            Err(Refusal::Sweep { sweep: name.to_owned(), why: why.into() }.into())
+            return Err(Refusal::Sweep { sweep: name.to_owned(), why: why.into() }.into());
         }
-        found => found,
-    }
+        found => found?,
+    };
+    propose_in_turn(coordinator, caller, name, |state, sweep| {
+        check(state, sweep)?;
+        Ok(keep_pipelines(state, name).into_iter().chain([command]).collect())
+    })
+    .await
+}
+
+/// Returns the files of all inputs of a sweep.
+pub(super) fn input_files(spec: &SweepSpec) -> Vec<ArtifactFile> {
+    spec.inputs.iter().flat_map(|inputs| &inputs.files).map(|input| input.file.clone()).collect()
 }

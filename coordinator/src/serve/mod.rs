@@ -290,7 +290,7 @@ async fn start(
         keep_results: settings.keep_results,
         rules,
         removal_turn: tokio::sync::RwLock::default(),
-        sweep_turn: tokio::sync::Mutex::default(),
+        sweep_turns: crate::sweep_turn::SweepTurns::default(),
         stopping: CancellationToken::new(),
     };
     Ok((Arc::new(coordinator), ended, events))

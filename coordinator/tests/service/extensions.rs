@@ -1,8 +1,10 @@
-//! Extensions that arrive while the leader decides to end their sweep.
+//! Extensions that arrive together with other decisions about their sweep.
 
 use std::time::Duration;
 
 use fleetune_proto::Client;
+use fleetune_proto::client::sweep_control::{adjust_sweep, sweep_spec};
+use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::{JobId, RequestId, SweepChange, SweepPhase};
 
 use crate::rig::{Rig, spec, sweep};
@@ -38,5 +40,28 @@ async fn a_sweep_that_is_extended_as_it_ends_begins_the_new_trial() {
         extended.unwrap();
     }
     job_of(&client, 20).await;
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_values_overwrite_no_change_that_arrives_with_them() {
+    let rig = Rig::start().await;
+    let client = rig.client();
+    let job = spec(&client, rig.folder.path(), "job").await;
+    let grid = |ranks: &[u64]| sweep(&job, &format!("sweep: {{parameters: {{r: {ranks:?}}}}}"));
+    let adjust = async |change| adjust_sweep(&rig.client(), "sweep", change).await.is_ok();
+    let mut ranks = vec![1, 2];
+    client.start_sweep(&RequestId("sweep".into()), grid(&ranks)).await.unwrap();
+    for round in 2..7 {
+        let wider = [2 * round, 2 * round + 1].map(|rank| [&ranks[..], &[rank]].concat());
+        let add = |ranks| adjust(SweepAdjustment::AddValues { spec: Box::new(grid(ranks)) });
+        let limit = adjust(SweepAdjustment::Concurrency { trials: round });
+        let (first, second, is_limited) = tokio::join!(add(&wider[0]), add(&wider[1]), limit);
+        assert!(first != second && is_limited, "round {round}: {first} {second} {is_limited}");
+        ranks.clone_from(&wider[usize::from(second)]);
+        let stored = sweep_spec(&client, "sweep").await.unwrap().recipe.sweep.unwrap();
+        assert_eq!(stored.parameters, grid(&ranks).recipe.sweep.unwrap().parameters);
+        assert_eq!(stored.max_concurrent, Some(round));
+    }
     rig.stop().await;
 }
