@@ -484,7 +484,7 @@ impl Show for JobCard<'_> {
     }
 
     fn json(&self) -> Value {
-        let mut job = json::details(self.job);
+        let mut job = json::details(self.job, JobSummary::from(self.job).loss);
         json::fill(&mut job, job_line(&self.summary));
         let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
         let samples = self.history.and_then(|history| history.samples.as_ref());

@@ -23,8 +23,8 @@ pub(crate) const ATTEMPTS: Section = Section::of::<AttemptJson<'_>>("### Attempt
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
-fn add_details(line: &mut Value, job: &JobView) {
-    fill(line, details(job));
+fn add_details(line: &mut Value, job: &JobView, loss: Option<f64>) {
+    fill(line, details(job, loss));
     line["job_kind"] = to_json(&job.job_kind);
 }
 
@@ -32,7 +32,7 @@ fn add_details(line: &mut Value, job: &JobView) {
 pub(crate) fn job_json(job: &JobSummary, details: Option<&JobView>) -> Value {
     let mut line = job_line(job);
     if let Some(details) = details {
-        add_details(&mut line, details);
+        add_details(&mut line, details, job.loss);
     }
     line
 }
@@ -67,8 +67,8 @@ pub(in crate::output) fn sweep_values<'a>(
     job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key)))).collect()
 }
 
-/// Converts a job to JSON, with its recipe as an object.
-pub(super) fn details(job: &JobView) -> Value {
+/// Converts a job to JSON, with its recipe as an object. `loss` is that of the job's [`JobSummary`].
+pub(super) fn details(job: &JobView, loss: Option<f64>) -> Value {
     let mut line = JobLine::of(job);
     line.keys.shift_remove("recipe_json");
     let recipe = shown_recipe(job);
@@ -85,7 +85,7 @@ pub(super) fn details(job: &JobView) -> Value {
         recipe: Value::Null,
         vram_bytes_needed: job.estimate.total().0,
         attempts: attempts.collect(),
-        loss: JobSummary::from(job).loss,
+        loss,
     });
     // The conversion would copy the recipe, which is most of a job.
     details["recipe"] = recipe;

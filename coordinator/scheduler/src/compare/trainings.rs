@@ -1,6 +1,8 @@
 //! Conditions under which a training measures a metric. Sweeps and comparisons rank only values whose
 //! conditions have no [`differences`](fleetune_shared::conditions::differences).
 
+use std::sync::LazyLock;
+
 use fleetune_shared::conditions::{Aspect, Condition, Conditions};
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
@@ -23,6 +25,16 @@ use super::comparable::TOKENIZER;
 use super::files::contents;
 use super::keys::identity;
 use crate::state::{Job, Phase};
+
+/// Keys that can choose the validation rows, apart from the seed.
+static ROW_KEYS: LazyLock<Vec<&Key>> = LazyLock::new(|| {
+    let may_choose = |key: &&Key| key.has(Fact::HoldsOut) || key.has(Fact::Split) || cuts_rows(key);
+    Key::all().filter(|key| key.name() != SEED).filter(may_choose).collect()
+});
+
+fn cuts_rows(key: &Key) -> bool {
+    matches!(key.name(), "max_length" | "over_length")
+}
 
 /// Known facts of a training. A condition that needs an unknown part agrees with every other.
 #[derive(Clone, Copy)]
@@ -179,14 +191,11 @@ impl<'a> Training<'a> {
     fn keys_of_rows(self, recipe: &Recipe) -> Map<String, Value> {
         let is_drawn = matches!(recipe.data.held_out, HeldOut::Part(_) | HeldOut::Rows(_));
         let drops = recipe.data.over_length == OverLength::Drop;
-        let chooses = |key: &&Key| match key.name() {
-            SEED => false,
-            "max_length" | "over_length" => drops,
-            _ => key.has(Fact::HoldsOut) || (is_drawn && key.has(Fact::Split)),
-        };
+        let chooses =
+            |key: &&Key| if cuts_rows(key) { drops } else { is_drawn || key.has(Fact::HoldsOut) };
         let entry =
             |key: &Key| (key.name().to_owned(), self.value(recipe, key).unwrap_or_default());
-        let mut keys = Map::from_iter(Key::all().filter(chooses).map(entry));
+        let mut keys = Map::from_iter(ROW_KEYS.iter().copied().filter(chooses).map(entry));
         keys.insert("split_seed".into(), is_drawn.then(|| split_seed(recipe)).into());
         keys
     }

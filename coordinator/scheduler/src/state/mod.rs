@@ -55,7 +55,7 @@ pub use agents::agent::Agent;
 pub use agents::allocations::{Allocations, Reservation};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub use history::{HistoryPoint, JOBS_SKIPPED_MIN, NewHistory};
-pub(crate) use jobs::defaults::{add_tower_of_merge, evaluated_as};
+pub(crate) use jobs::defaults::{add_tower_of_merge, estimates, evaluated_as};
 pub use jobs::faults::{Avoid, Health};
 pub(crate) use jobs::job::Role;
 pub use jobs::job::{

@@ -2,7 +2,7 @@
 
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
-use fleetune_shared::{SweepPhase, SweepSpec};
+use fleetune_shared::{Recent, SweepPhase, SweepSpec};
 
 use super::alike::check_spec;
 use super::coverage::{Difference, Searched};
@@ -14,6 +14,11 @@ use super::search::Search;
 use super::{SweepError, TRIALS_MAX};
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, Refusal, State, Sweep, Values};
+
+thread_local! {
+    /// Results of [`unlike_trials`], which plans every trial. The page of a sweep asks at each change.
+    static UNLIKE: Recent<SweepSpec, Option<String>, 16> = Recent::default();
+}
 
 /// Checks that a sweep would begin this number of additional trials.
 ///
@@ -69,10 +74,21 @@ fn never<T>(why: &str) -> Result<T, String> {
     Err(format!("{why}; start a new sweep"))
 }
 
+/// Returns why the trials of a sweep measure different things, if so. `search` follows from `spec`.
+fn unlike_trials(spec: &SweepSpec, search: &Search) -> Option<String> {
+    let find = || match check_spec(spec, search) {
+        Err(SweepError::Incomparable { key, metric, .. }) => {
+            Some(format!("its `{key}` changes what `{metric}` measures"))
+        }
+        _ => None,
+    };
+    UNLIKE.with(|found| found.get(|known| known == spec, || (spec.clone(), find())))
+}
+
 fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
     let search = open_search(state, sweep, now_ms)?;
-    if let Err(SweepError::Incomparable { key, metric, .. }) = check_spec(&sweep.spec, &search) {
-        return never(&format!("its `{key}` changes what `{metric}` measures"));
+    if let Some(why) = unlike_trials(&sweep.spec, &search) {
+        return never(&why);
     }
     let trials_max =
         search.grown_max.unwrap_or(search.trials_max).saturating_add(sweep.trials_added);

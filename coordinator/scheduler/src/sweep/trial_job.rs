@@ -5,7 +5,7 @@ use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
 use super::{display_values, recipe};
-use crate::state::{State, TrialRung, Values};
+use crate::state::{State, TrialRung, Values, estimates};
 
 /// Returns the recipe and the inputs of trial `number`, after the checks of a submitted job.
 pub(super) fn fitted<'a>(
@@ -51,7 +51,7 @@ pub(super) fn of_fitted(
         user: sweep.user.clone(),
         sweep: Some(sweep.name.clone()),
         sweep_keys: display_values(values),
-        estimates: fleetune_estimate::estimate_work(&work, &inputs.model),
+        estimates: estimates(&work, &inputs.model),
         ..JobSpec::new(name, work, inputs.files.clone(), inputs.model.clone())
     }
 }

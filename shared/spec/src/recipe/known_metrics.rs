@@ -46,11 +46,15 @@ impl KnownMetric {
 }
 
 fn fits(name: &str, pattern: &str) -> bool {
+    let is_chosen = |part: &str| part.starts_with(char::is_uppercase);
+    // Lists ask this for each score of each job, and most patterns differ in their first letter.
+    if name.bytes().next() != pattern.bytes().next() && !is_chosen(pattern) {
+        return false;
+    }
     let mut parts = name.splitn(pattern.split('/').count(), '/');
-    pattern.split('/').all(|expected| {
-        let is_chosen = expected.starts_with(char::is_uppercase);
-        parts.next().is_some_and(|part| is_chosen || part == expected)
-    })
+    pattern
+        .split('/')
+        .all(|expected| parts.next().is_some_and(|part| is_chosen(expected) || part == expected))
 }
 
 const fn higher(names: &'static [&'static str], meaning: &'static str) -> KnownMetric {

@@ -27,11 +27,11 @@ type Estimates = BTreeMap<Device, Estimate>;
 
 thread_local! {
     /// Estimates of the latest jobs, by their work without the keys that estimates ignore.
-    static ESTIMATED: Recent<(Work, ModelSpec), Estimates, 4> = Recent::default();
+    static ESTIMATED: Recent<(Work, ModelSpec), Estimates, 16> = Recent::default();
 }
 
 /// Returns the estimates of work that fits its model.
-fn estimates(work: &Work, model: &ModelSpec) -> Estimates {
+pub(crate) fn estimates(work: &Work, model: &ModelSpec) -> Estimates {
     let mut common = work.clone();
     if let Work::Train { recipe } = &mut common {
         OwnKeys::take_from(recipe);
