@@ -215,7 +215,8 @@ OPENAI = [
 
 SERVE = "serve run --listen 127.0.0.1:{port} --api-key {key} --no-fleet"
 # They are measured while they wait.
-WAITING = ["job wait {waiting}", "sweep wait large-0", "top"]
+WAITING = ["job wait {waiting}", "sweep wait large-0"]
+TOP = "top"
 
 REMOVAL = of(FLEET, """
     job cancel {waiting}
@@ -257,6 +258,6 @@ def without_row() -> list[str]:
     reference = (Path(__file__).resolve().parents[2] / "docs/reference/cli.md").read_text()
     usages = re.findall(r"^#+ fleetune (.+)\n(?s:.*?)^```text\n(.*)", reference, re.MULTILINE)
     commands = [name for name, usage in usages if not usage.endswith("COMMAND>") and name != "adapters"]
-    lines = ["up", SERVE, *WAITING, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, RETRY, *REMOVAL])]
+    lines = ["up", SERVE, *WAITING, TOP, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, RETRY, *REMOVAL])]
     measured = {max((it for it in commands if f"{line} ".startswith(f"{it} ")), key=len, default="") for line in lines}
     return [it for it in commands if it not in measured and not any(it in names for names in LEFT_OUT.values())]
