@@ -1,4 +1,5 @@
-//! Marks of the scores of a result that a stop text or the token limit has spoiled.
+//! Marks of scores that are no ordinary test: their rows were trained on or left out, or a stop text or
+//! the token limit has spoiled some.
 
 use serde::{Deserialize, Serialize};
 

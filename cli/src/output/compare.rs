@@ -367,6 +367,8 @@ struct ComparisonJson<'a> {
     /// `jobs.metrics.NAME.value`, `jobs.metrics.NAME.step`, `jobs.metrics.NAME.best`,
     /// `jobs.metrics.NAME.best_step`: For each measured metric, its value and its best value, each
     /// with its step.
+    ///
+    /// `jobs.metrics.NAME.mark`: If there is one, the reason not to take a test score as it is.
     #[schemars(with = "Value")]
     jobs: Vec<&'a Row>,
     /// `groups.values`, `groups.jobs`, `groups.left_out`: Each group of jobs that differ only by
@@ -389,7 +391,7 @@ struct ComparisonJson<'a> {
     /// `study.baselines.scores`: Each base or trivial answer, with the model and prompt keys of a base,
     /// the job that measured it, and its scores.
     ///
-    /// `study.baselines.marks`: If there are any, the reasons not to take those scores as they are.
+    /// `study.configurations.marks`, `study.baselines.marks`: If there are any, the reasons not to take those scores as they are.
     ///
     /// `study.tests.configurations`, `study.tests.column`, `study.tests.change`, `study.tests.p_value`,
     /// `study.tests.within_noise`, `study.tests.text`: Welch's t-test over seeds of the best

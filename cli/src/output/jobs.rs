@@ -211,7 +211,7 @@ pub(crate) fn scores(job: &JobSummary) -> String {
     Vec::from_iter(texts).join(", ") + &score_mark(job)
 }
 
-/// Returns what follows the scores of a job if a setting has spoiled some of their rows.
+/// Returns what follows the scores of a job if these have a mark.
 pub(crate) fn score_mark(job: &JobSummary) -> String {
     job.score_mark.as_ref().map(|it| format!(" ({})", sanitize_line(it))).unwrap_or_default()
 }

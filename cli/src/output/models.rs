@@ -442,7 +442,7 @@ struct TestJson<'a> {
     base: &'a BTreeMap<String, f64>,
     #[schemars(with = "Value")]
     main_score: Option<&'a MainScore>,
-    /// Clause about rows that a stop text or the token limit has spoiled, or `null`.
+    /// Clause about rows that were trained on, left out or spoiled, or `null`.
     mark: Option<&'a str>,
     /// Whether the version keeps these scores. Otherwise only the readers of that job see them.
     kept: bool,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::compare::Spread;
-use fleetune_scheduler::compare::study::{Baseline, Configuration, Study};
+use fleetune_scheduler::compare::study::{Baseline, Configuration, Study, with_marks};
 use plotters::style::RGBColor;
 use plotters::style::text_anchor::HPos;
 use serde_json::{Map, Value};
@@ -87,6 +87,8 @@ pub(crate) fn study(study: &Study, key: &str, wording: &Wording) -> Result<Pictu
         }
         let name =
             if names[index].is_empty() { wording.name("fine-tuned") } else { names[index].clone() };
+        let marks = line.members.iter().flat_map(|it| &configurations[*it].marks);
+        let name = with_marks(&name, &marks.cloned().collect());
         legend.push(Entry { marker: Some((marker, colour)), ..Entry::line(&name, stroke) });
     }
     picture.width =
@@ -181,7 +183,7 @@ fn draw_baselines(
         // Close values get their names one above the other, each with a line to its level.
         below = end.1.min(below - LABEL - 2.0);
         picture.line([end, (end.0 + 12.0, below)], Stroke::solid(colour, 1.0));
-        let name = format!("{name} {}", wording.baseline(baseline));
+        let name = format!("{name} {}", wording.marked(&baseline.name, &baseline.marks));
         picture.text((end.0 + 16.0, below), name.trim(), LABEL, HPos::Left);
         width = width.max(name.chars().count() as f64 * CHARACTER + 8.0);
     }

@@ -37,7 +37,7 @@ pub struct TestScores {
     /// Score that is shown first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main: Option<MainScore>,
-    /// Clause about rows that a setting has spoiled. The text is untrusted.
+    /// Clause about rows that were trained on, left out or spoiled by a setting. The text is untrusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<String>,
     /// Digest of the rows before the trained ones were left out, if it is known.

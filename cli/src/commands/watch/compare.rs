@@ -84,7 +84,8 @@ pub(crate) struct Compare {
     /// Write all columns as CSV: to FILE, or else to stdout
     ///
     /// The file has all digits, and ends with `tags` and `note`. A
-    /// metric has NAME_step, NAME_best and NAME_best_step beside it, and with several seeds NAME_n,
+    /// metric has NAME_step, NAME_best and NAME_best_step beside it, NAME_mark if a test score has a mark,
+    /// and with several seeds NAME_n,
     /// NAME_mean and NAME_std. Text that a spreadsheet would run as a formula gets a leading `'`;
     /// JSON output has it unchanged.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]

@@ -173,7 +173,7 @@ fn sweeps() {
 fn comparisons() {
     let job = json!({"id": 1, "name": "", "user": "", "phase": "succeeded", "status": "",
         "complete": true, "gpu_hours": 1.0, "values": {},
-        "metrics": {"eval_loss": {"value": 1.0, "step": 1}}});
+        "metrics": {"eval_loss": {"value": 1.0, "step": 1, "mark": ""}}});
     let group = json!({"values": {}, "jobs": [], "left_out": [],
         "metrics": {"eval_loss": {"n": 2, "mean": 1.0, "std": 0.1}}});
     let comparison = json!({"metric": "eval_loss", "goal": "minimize", "keys": [], "warnings": [],
@@ -182,6 +182,7 @@ fn comparisons() {
     let of_jobs = from_value::<Comparison>(comparison).unwrap();
     let mut study = Study::of(&of_jobs, &[], &[]);
     let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}, "marks": [""]});
+    study.configurations[0].marks.insert(String::new());
     study.baselines.push(from_value(baseline).unwrap());
     let sample = |comparison: &Comparison| ComparisonReport { comparison, study: &study }.json();
     assert_describes(&COMPARISONS[..1], &sample(&of_jobs));

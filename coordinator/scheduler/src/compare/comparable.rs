@@ -11,7 +11,8 @@ use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::view::JobView;
 
-use super::report::Contestant;
+use super::columns::data_in;
+use super::report::{Contestant, Row};
 
 /// Name of the condition of a loss per token.
 pub(crate) const TOKENIZER: &str = "tokenizer";
@@ -127,18 +128,29 @@ impl Unlike {
 }
 
 /// Returns a warning for each mark that scores have on one set of rows, such as `measured on trained rows`.
-/// `marked` has the rows of the table, each with the name of its measured rows and its mark.
-pub(super) fn mark_warnings<'a, S: Subject>(
-    marked: impl Iterator<Item = (S, &'a str, &'a str)>,
+/// `subject` names a row in a warning.
+pub(super) fn mark_warnings<S: Subject>(
+    rows: &[Row],
+    subject: impl Fn(&Row) -> Option<S>,
 ) -> Vec<String> {
     let mut subjects: BTreeMap<_, BTreeSet<S>> = BTreeMap::new();
-    for (of, rows_name, mark) in marked {
-        subjects.entry((rows_name, mark)).or_default().insert(of);
+    for row in rows {
+        for (column, measured) in &row.metrics {
+            if let Some(mark) = &measured.mark {
+                subjects.entry((data_in(column), mark)).or_default().extend(subject(row));
+            }
+        }
     }
-    let warning = |((rows_name, mark), of): ((&str, &str), BTreeSet<S>)| {
+    let warning = |((rows_name, mark), of): ((&str, &String), BTreeSet<S>)| {
         format!("{} on `{rows_name}`: {mark}", S::name(&Vec::from_iter(of)))
     };
-    subjects.into_iter().map(warning).collect()
+    let mut groups = subjects.into_iter();
+    let mut warnings = Vec::from_iter(groups.by_ref().take(NAMED_MAX).map(warning));
+    let others = Vec::from_iter(BTreeSet::from_iter(groups.flat_map(|it| it.1)));
+    if !others.is_empty() {
+        warnings.push(format!("further test scores have such marks: {}", S::name(&others)));
+    }
+    warnings
 }
 
 /// Returns a warning for each condition in which the scores of one column differ.

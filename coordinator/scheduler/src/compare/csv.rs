@@ -1,6 +1,6 @@
 //! A comparison as CSV, with one row for each job or version. No cell is a formula for a spreadsheet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -14,9 +14,11 @@ pub fn to_csv(comparison: &Comparison) -> Result<Vec<u8>, ::csv::Error> {
     let groups: BTreeMap<_, _> = (comparison.groups.iter())
         .flat_map(|group| group.jobs.iter().map(move |id| (*id, group)))
         .collect();
+    let scores = comparison.jobs.iter().flat_map(|row| &row.metrics);
+    let marked = BTreeSet::from_iter(scores.filter(|it| it.1.mark.is_some()).map(|it| it.0));
     let row = |row: &Row| {
         let group = row.job().and_then(|id| groups.get(&id).copied());
-        cells(comparison, row, group).into_iter()
+        cells(comparison, row, group, &marked).into_iter()
     };
     let first = comparison.jobs.iter().take(1).flat_map(row);
     let headings: Vec<String> = first.map(|(heading, _)| heading).collect();
@@ -63,8 +65,14 @@ fn first_cells(comparison: &Comparison, row: &Row) -> Vec<(&'static str, Value)>
     ]
 }
 
-/// Returns the cells of a row with their headings, which are the same for all rows.
-fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(String, Value)> {
+/// Returns the cells of a row with their headings, which are the same for all rows. `marked` has the
+/// metrics in which any row has a mark.
+fn cells(
+    comparison: &Comparison,
+    row: &Row,
+    group: Option<&SeedGroup>,
+    marked: &BTreeSet<&String>,
+) -> Vec<(String, Value)> {
     let first = first_cells(comparison, row).into_iter();
     let mut cells: Vec<_> = first.map(|(name, it)| (name.to_owned(), it)).collect();
     cells.extend(row.values.clone());
@@ -76,6 +84,9 @@ fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(
             add("_step", json!(found.and_then(|it| it.step)));
             add("_best", json!(found.and_then(|it| it.best)));
             add("_best_step", json!(found.and_then(|it| it.best_step)));
+        }
+        if marked.contains(&metric.name) {
+            add("_mark", json!(found.and_then(|it| it.mark.as_ref())));
         }
         if !comparison.groups.is_empty() {
             let spread = group.and_then(|group| group.metrics.get(&metric.name));

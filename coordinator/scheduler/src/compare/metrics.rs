@@ -11,7 +11,7 @@ use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 
 use super::columns::column_of;
-use super::comparable::{EvaluationJob, mark_warnings, unlike_evaluations};
+use super::comparable::{EvaluationJob, unlike_evaluations};
 use super::files::tagged;
 use super::replaced::replaced_warning;
 use super::report::{Measurement, Metric, MetricSource};
@@ -59,24 +59,6 @@ pub(super) fn of_evaluations(runs: &[WholeRun]) -> (Vec<String>, Vec<String>) {
     let mut warnings = Vec::from_iter(replaced_warning(evaluations.iter().copied()));
     warnings.extend(unlike.warnings("evaluations"));
     (unlike.names().collect(), warnings)
-}
-
-/// Returns the marks of the test scores that the table has.
-pub(super) fn marks_of_tests(runs: &[WholeRun]) -> Vec<String> {
-    let (names, mut marks) = (data_names(runs), BTreeMap::new());
-    for run in runs {
-        for test in scoring(run) {
-            let rows_name = &names[&test.evaluation.column_hashes()];
-            for (score, _) in test.scores() {
-                marks.insert((run.job.id, rows_name, score), &test.job.score_mark);
-            }
-        }
-    }
-    mark_warnings(
-        marks.into_iter().filter_map(|((of, rows_name, _), mark)| {
-            Some((of, rows_name.as_str(), mark.as_deref()?))
-        }),
-    )
 }
 
 /// Returns the test scores among `metrics`.
@@ -131,8 +113,8 @@ fn held_out(run: &WholeRun) -> Vec<(Metric, Measurement)> {
         let candidates = chosen.and_then(|it| curve.get_key_value(&it)).into_iter().chain(&curve);
         let (&best_step, &best) =
             candidates.min_by(|a, b| cost(goal, *a.1).total_cmp(&cost(goal, *b.1)))?;
-        let measurement =
-            Measurement { value, step: Some(step), best: Some(best), best_step: Some(best_step) };
+        let (best, best_step) = (Some(best), Some(best_step));
+        let measurement = Measurement { best, best_step, ..Measurement::once(value, Some(step)) };
         Some((Metric { name, goal, source: MetricSource::HeldOut }, measurement))
     };
     run.held_out_curves().into_iter().filter_map(measured).collect()
@@ -154,7 +136,8 @@ fn scores(run: &WholeRun, data_names: &DataNames) -> Vec<(Metric, Measurement)> 
         let data = &data_names[&job.evaluation.column_hashes()];
         for (score, &value) in job.scores().filter(|(_, value)| value.is_finite()) {
             let (name, source) = (column_of(score, data), MetricSource::EvalJob);
-            let measurement = Measurement::once(value, Some(step));
+            let measurement =
+                Measurement::of_test(value, Some(step), job.job.score_mark.as_deref());
             scores.push((Metric { name, goal: goal(run, score), source }, measurement));
         }
     }

@@ -10,6 +10,8 @@ use fleetune_shared::{Annotation, Device, JobId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::columns::{data_in, is_one_set};
+
 /// Table of training jobs and registered versions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
@@ -161,6 +163,18 @@ impl Row {
         self.metrics.get(metric).map(|it| it.value)
     }
 
+    /// Returns the marks of the values in these columns. Among several test sets, each mark names its set.
+    pub(super) fn marks_in(&self, columns: &[String]) -> impl Iterator<Item = String> {
+        columns.iter().filter_map(|name| {
+            let mark = self.metrics.get(name)?.mark.as_ref()?;
+            Some(if is_one_set(columns) {
+                mark.clone()
+            } else {
+                format!("{}: {mark}", data_in(name))
+            })
+        })
+    }
+
     /// Returns the aliases as the cell of a table.
     #[must_use]
     pub fn alias_list(&self) -> String {
@@ -169,7 +183,7 @@ impl Row {
 }
 
 /// Values of one metric in one job.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {
     /// Value of the weights at [`Row::result_step`], or of the last evaluation before it.
     pub value: f64,
@@ -179,12 +193,20 @@ pub struct Measurement {
     pub best: Option<f64>,
     /// Step with that value: that of the best weights, or else the first.
     pub best_step: Option<u64>,
+    /// Reason not to take a test score as it is, such as `measured on trained rows`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<String>,
 }
 
 impl Measurement {
     /// Returns a value that was measured once.
     pub(super) fn once(value: f64, step: Option<u64>) -> Self {
-        Self { value, step, best: None, best_step: None }
+        Self { value, step, best: None, best_step: None, mark: None }
+    }
+
+    /// Returns a test score with the mark of its evaluation.
+    pub(super) fn of_test(value: f64, step: Option<u64>, mark: Option<&str>) -> Self {
+        Self { mark: mark.map(str::to_owned), ..Self::once(value, step) }
     }
 }
 

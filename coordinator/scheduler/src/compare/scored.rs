@@ -90,7 +90,7 @@ pub fn compare_scored(
     comparison.warnings.extend(unlike.warnings("evaluations"));
     let of_order = [order_warning(&comparison), no_ranking_warning(&ranking)];
     comparison.warnings.extend(of_order.into_iter().flatten());
-    comparison.warnings.extend(marks_of_tests(all, &names));
+    comparison.warnings.extend(mark_warnings(&comparison.jobs, |row| Some(row.of.clone())));
     Ok(comparison)
 }
 
@@ -175,7 +175,8 @@ impl Scored {
         let mut row = self.row.clone();
         for (test, score, value) in self.test_scores() {
             let column = column_of(score, &names[&column_key(test, score)]);
-            row.metrics.insert(column, Measurement::once(value, row.result_step));
+            let measured = Measurement::of_test(value, row.result_step, test.mark.as_deref());
+            row.metrics.insert(column, measured);
         }
         row
     }
@@ -271,19 +272,6 @@ fn unlike_tests(all: &[Scored], names: &DataNames) -> Unlike {
         }
     }
     unlike_scores(scores)
-}
-
-/// Returns the marks of the test scores that the table has.
-fn marks_of_tests(all: &[Scored], names: &DataNames) -> Vec<String> {
-    let mut marks = BTreeMap::new();
-    for scored in all {
-        for (test, name, _) in scored.test_scores() {
-            marks.insert((&scored.row.of, &names[&column_key(test, name)], name), &test.mark);
-        }
-    }
-    mark_warnings(marks.into_iter().filter_map(|((of, rows_name, _), mark)| {
-        Some((of.clone(), rows_name.as_str(), mark.as_deref()?))
-    }))
 }
 
 #[cfg(test)]

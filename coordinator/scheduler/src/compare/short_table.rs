@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
+use super::columns::is_one_set;
 use super::csv::csv_table;
 use super::report::{Comparison, Spread};
 use super::study::Study;
@@ -65,13 +66,13 @@ impl ShortTable {
             Vec::from_iter([name.to_owned()].into_iter().chain(keys.iter().map(cell)))
         };
         let trained = study.configurations.iter().map(|it| Row {
-            names: names(&wording.name("fine-tuned"), &it.values),
+            names: names(&wording.marked("fine-tuned", &it.marks), &it.values),
             seeds: it.scores.values().map(|spread| spread.n).max(),
             scores: study.columns.iter().map(|name| it.scores.get(name).copied()).collect(),
         });
         let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
         let baselines = study.baselines.iter().map(|it| Row {
-            names: names(&wording.baseline(it), &it.values),
+            names: names(&wording.marked(&it.name, &it.marks), &it.values),
             seeds: None,
             scores: study.columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
         });
@@ -109,7 +110,7 @@ impl ShortTable {
         let columns = Vec::from_iter(comparison.metrics.iter().map(|it| it.name.clone()));
         let once = |mean: f64| Spread { n: 1, mean, std: None };
         let rows = comparison.jobs.iter().map(|it| Row {
-            names: vec![wording.name(&it.of.to_string())],
+            names: vec![wording.marked(&it.of.to_string(), &it.marks_in(&columns).collect())],
             seeds: None,
             scores: columns.iter().map(|name| it.score(name).map(once)).collect(),
         });
@@ -212,8 +213,7 @@ impl ShortTable {
 
 /// Leaves the name of the test set out of columns such as `acc@test.csv`, if all have the same.
 fn headings_of(columns: &[String], wording: &Wording) -> Vec<String> {
-    let set = |column: &String| column.split_once('@').map(|(_, set)| set.to_owned());
-    let is_one_set = columns.iter().all(|column| set(column) == set(&columns[0]));
+    let is_one_set = is_one_set(columns);
     columns.iter().map(|column| wording.score(column, is_one_set)).collect()
 }
 

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_analysis::seeds::SeedContrast;
 use fleetune_shared::JobId;
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::safe_text::sanitize_line;
 use fleetune_shared::trial_label::{SEED, trial_labels};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::columns::score_in;
+use super::columns::{data_in, score_in};
 use super::comparable::name_jobs;
 use super::metrics::cost;
 use super::order::by_value;
@@ -20,6 +21,8 @@ use super::seeds::spread;
 
 /// Number of configurations against which the best is tested.
 const TESTED_MAX: usize = 7;
+/// Most marks that follow a name. Marks count rows, so each seed can have its own.
+const MARKS_MAX: usize = 3;
 
 /// Rows on which evaluation jobs have measured the compared jobs under the same options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,15 +62,17 @@ impl Baseline {
     ) -> Self {
         Self { name, values, evaluation, scores, marks: BTreeSet::new() }
     }
+}
 
-    /// Returns its name with its marks, as tables and figures show it.
-    #[must_use]
-    pub fn label(&self) -> String {
-        if self.marks.is_empty() {
-            return self.name.clone();
-        }
-        format!("{} ({})", self.name, Vec::from_iter(self.marks.iter().cloned()).join("; "))
+/// Returns a name with the marks of its scores, as in `fine-tuned (measured on trained rows)`.
+#[must_use]
+pub fn with_marks(name: &str, marks: &BTreeSet<String>) -> String {
+    if marks.is_empty() {
+        return name.to_owned();
     }
+    let mut shown = Vec::from_iter(marks.iter().take(MARKS_MAX).cloned());
+    shown.extend((marks.len() > MARKS_MAX).then(|| format!("{} more", marks.len() - MARKS_MAX)));
+    sanitize_line(&format!("{name} ({})", shown.join("; ")))
 }
 
 /// Jobs that differ only by `seed`, or a single job.
@@ -79,6 +84,9 @@ pub struct Configuration {
     pub jobs: Vec<JobId>,
     /// Statistics of each score over the jobs that have it.
     pub scores: BTreeMap<String, Spread>,
+    /// Reasons not to take the scores of one of its jobs as they are.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub marks: BTreeSet<String>,
 }
 
 impl Configuration {
@@ -94,7 +102,7 @@ impl Configuration {
         }
         let scores =
             samples.into_iter().filter_map(|(name, it)| Some((name.clone(), spread(&it)?)));
-        Self { values, jobs, scores: scores.collect() }
+        Self { values, jobs, scores: scores.collect(), marks: BTreeSet::new() }
     }
 
     /// Returns its size, mean and standard deviation in a column, if it has several seeds there.
@@ -193,7 +201,8 @@ impl Study {
         if columns.is_empty() {
             columns.push(comparison.metric.clone());
         }
-        let mut study = Self::new(columns, configurations(comparison), joined(test_sets));
+        let configurations = configurations(comparison, &columns);
+        let mut study = Self::new(columns, configurations, joined(test_sets));
         let main = comparison.metrics.iter().find(|it| it.name == study.columns[0]);
         if !comparison.unranked.contains(&study.columns[0]) {
             study.tests = study.tested(main.map_or(comparison.goal, |it| it.goal));
@@ -273,24 +282,24 @@ impl Study {
 /// Returns whether two columns are of files of one name, but of different evaluations, as `acc@t.csv#3f2a1c`
 /// and `loss@t.csv#84308a` are.
 fn are_variants(first: &str, second: &str) -> bool {
-    let [first, second] = [first, second].map(|it| it.split_once('@').map_or("", |it| it.1));
+    let [first, second] = [first, second].map(data_in);
     first != second && first.split('#').next() == second.split('#').next()
 }
 
 /// Returns the groups of seeds, and each other configuration by its newest complete job. Beside
-/// versions, no recipe keys tell configurations apart, so there are none.
-fn configurations(comparison: &Comparison) -> Vec<Configuration> {
+/// versions, no recipe keys tell configurations apart, so there are none. Only the scores in `columns`
+/// give marks.
+fn configurations(comparison: &Comparison, columns: &[String]) -> Vec<Configuration> {
     if comparison.has_versions {
         return Vec::new();
     }
     let groups = &comparison.groups;
     let grouped =
         BTreeSet::from_iter(groups.iter().flat_map(|it| it.jobs.iter().chain(&it.left_out)));
-    let complete = comparison.jobs.iter().filter(|row| row.complete);
-    let mut singles = BTreeMap::from_iter(complete.filter_map(|row| Some((row.job()?, row))));
-    singles.retain(|id, _| !grouped.contains(id));
+    let rows =
+        BTreeMap::from_iter(comparison.jobs.iter().filter_map(|row| Some((row.job()?, row))));
     let mut newest = BTreeMap::new();
-    for (id, row) in singles {
+    for (&id, row) in rows.iter().filter(|(id, row)| row.complete && !grouped.contains(id)) {
         let mut values = row.values.clone();
         values.shift_remove(SEED);
         let scores = row.metrics.iter().map(|(name, it)| (name.clone(), it.value)).collect();
@@ -301,8 +310,13 @@ fn configurations(comparison: &Comparison) -> Vec<Configuration> {
         values: group.values.clone(),
         jobs: group.jobs.clone(),
         scores: group.metrics.clone(),
+        marks: BTreeSet::new(),
     });
-    of_groups.chain(newest.into_values()).collect()
+    let marked = |it: Configuration| {
+        let members = it.jobs.iter().filter_map(|id| rows.get(id));
+        Configuration { marks: members.flat_map(|row| row.marks_in(columns)).collect(), ..it }
+    };
+    of_groups.chain(newest.into_values()).map(marked).collect()
 }
 
 /// Gives each baseline one row, with its scores on all test sets.
@@ -380,8 +394,8 @@ mod tests {
         let mut stray = comparison.metrics[1].clone();
         stray.name = "acc@few".into();
         comparison.metrics.insert(1, stray);
-        let value = comparison.jobs[0].metrics["acc@t"];
-        comparison.jobs[0].metrics.insert("acc@few".into(), value);
+        let value = comparison.jobs[0].metrics["acc@t"].clone();
+        comparison.jobs[0].metrics.insert("acc@few".into(), value.clone());
         assert_eq!(Study::of(&comparison, &[], &[]).columns, ["acc@t", "acc@few"]);
 
         comparison.metrics[1].name = "acc@t#2".into();
@@ -407,6 +421,6 @@ mod tests {
         };
         let [only] = &joined(&[set("t", 0.25), set("u", 0.5)])[..] else { panic!("several rows") };
         assert_eq!(json!(only.scores), json!({"acc@t": 0.25, "acc@u": 0.5}));
-        assert_eq!(only.label(), "a (spoiled)");
+        assert_eq!(with_marks(&only.name, &only.marks), "a (spoiled)");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::view::JobPhase;
 
+use super::comparable::mark_warnings;
 use super::keys::{self, Settings};
 use super::order::{self, UnknownColumn};
 use super::report::{Comparison, Contestant, Measurement, Row};
@@ -55,7 +56,7 @@ pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, Unkn
     order::sort(&mut comparison, runs, order.sort.as_deref())?;
     let of_order = [verdict::order_warning(&comparison), metrics::no_ranking_warning(&ranking)];
     comparison.warnings.extend(of_order.into_iter().flatten());
-    comparison.warnings.extend(metrics::marks_of_tests(runs));
+    comparison.warnings.extend(mark_warnings(&comparison.jobs, Row::job));
     Ok(comparison)
 }
 

@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 
 use super::comparable::EvaluationJob;
 use super::run::WholeRun;
+use super::short_table::ShortTable;
+use super::study::Study;
 use super::table::compare_runs;
 use super::*;
 
@@ -551,7 +553,7 @@ fn a_repeated_evaluation_gets_a_warning_if_it_hides_another_value() {
 }
 
 #[test]
-fn the_marks_of_the_shown_test_scores_are_warnings() {
+fn the_marks_of_the_shown_test_scores_are_in_warnings_and_exports() {
     let evaluation = |mark: Option<&str>| {
         let mut job = run(9, json!({}), &[]).job;
         (job.inputs, job.score_mark) = (vec![data("quiz", 5)], mark.map(Into::into));
@@ -563,5 +565,24 @@ fn the_marks_of_the_shown_test_scores_are_warnings() {
         run.evaluations.push(evaluation(Some("measured on trained rows")));
     }
     runs[2].evaluations.push(evaluation(None));
-    assert_eq!(compared(&runs).warnings, ["jobs 1, 2 on `quiz`: measured on trained rows"]);
+    let comparison = compared(&runs);
+    assert_eq!(comparison.warnings, ["jobs 1, 2 on `quiz`: measured on trained rows"]);
+    let marked = |runs: &[WholeRun]| {
+        let table = ShortTable::of(&Study::of(&compared(runs), &[], &[]));
+        table.markdown().contains("| fine-tuned (measured on trained rows) |")
+    };
+    assert!(marked(&runs[..2]) && !marked(&runs[2..]));
+    let csv = String::from_utf8(to_csv(&comparison).unwrap()).unwrap();
+    assert!(
+        csv.contains(",acc@quiz_mark,") && csv.matches(",measured on trained rows,").count() == 2
+    );
+
+    let spoiled = |id: u64| {
+        let mut run = run(id, json!({}), &[1.0]);
+        run.evaluations.push(evaluation(Some(&format!("the token limit spoils {id} rows"))));
+        run
+    };
+    let warnings = compared(&Vec::from_iter((10..60).map(spoiled))).warnings;
+    assert!(warnings.len() < 20, "{warnings:?}");
+    assert!(warnings.last().unwrap().starts_with("further test scores have such marks: jobs"));
 }

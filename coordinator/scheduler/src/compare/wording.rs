@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::safe_text::{sanitize_line, shortened};
 
-use super::study::Baseline;
+use super::study::with_marks;
 use super::value_texts::in_one_notation;
 
 /// Most names that the warning about a label lists.
@@ -78,10 +78,10 @@ impl Wording {
         self.label(&[column]).unwrap_or(by_parts)
     }
 
-    /// Returns the name of a baseline. Its marks stay, whatever its label is.
+    /// Returns the label of a row, followed by the marks of its scores.
     #[must_use]
-    pub fn baseline(&self, baseline: &Baseline) -> String {
-        sanitize_line(&Baseline { name: self.name(&baseline.name), ..baseline.clone() }.label())
+    pub fn marked(&self, name: &str, marks: &BTreeSet<String>) -> String {
+        with_marks(&self.name(name), marks)
     }
 
     /// Returns a warning about the labels that have replaced nothing, once the table or the figure is made.

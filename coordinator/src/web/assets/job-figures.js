@@ -120,7 +120,7 @@ function scoreFigures(reply) {
   if (isRewarded) figures.set("reward", rewardFigures(reply));
   else if (kindOf(job).trains) figures.set("loss", heldOutFigure(reply, "loss", reply.eval_loss, reply.eval_loss_best));
   for (const [name, value] of Object.entries(job.summary?.results ?? {}))
-    figures.set(name, figure(metricTitle(name), measured(value)));
+    figures.set(name, figure(metricTitle(name), measured(value), job.score_mark && visible(job.score_mark)));
   const names = [...new Set([job.main_score ?? "", ...figures.keys()])];
   return names.filter((name) => !/^(eval_)?tools\//.test(name)).map((name) => figures.get(name));
 }

@@ -85,6 +85,7 @@ function metricColumn(key, ofTests, { metrics }) {
   const cell = (/** @type {ListedJob} */ job) => {
     if (!(key in job.metrics) || isTest(job) !== ofTests) return false;
     const value = measured(job.metrics[key]);
+    if (ofTests && job.score_mark) return html`${value}<div class="warn small">${visible(job.score_mark)}</div>`;
     return job.chosen_by?.metric === key
       ? html`<strong title="The result was chosen by this score">${value}</strong>`
       : value;

@@ -57,6 +57,7 @@ interface JobFacts {
   tags: string[];
   note: string;
   main_score?: string;
+  score_mark?: string;
   rewards?: Rewards;
   artifact?: Artifact;
   failure: { message: string } | null;

@@ -4,7 +4,7 @@ import { pathName } from "./address.js";
 import { isLog, zoomedValues } from "./chart-view.js";
 import { BAND_NOTE, COLOURS, chartsOf, markOnHover } from "./charts.js";
 import { choiceBox, useChoice } from "./choice.js";
-import { HOUR, loss, number, percent, withoutEval } from "./format.js";
+import { capital, HOUR, loss, number, percent, withoutEval } from "./format.js";
 import { hasEnded, isOnGpu } from "./job-names.js";
 import { useLive } from "./live.js";
 import { meter } from "./memory.js";
@@ -207,7 +207,8 @@ function TestScores({ sweep, jobs, tests_ended, warnings }) {
   const { data, error } = useLive(canCompare ? `/api/compare?sweep=${pathName}` : null, { isFixed: true, stamp });
   const failure = error && error.status !== 0 && warningLines([`The test scores cannot be shown: ${error.message}`]);
   const table = data && testScores(data, { sweep: sweep.name });
-  const ofTable = table && warningLines(data.warnings_brief.filter((it) => !warnings.includes(it)));
+  const ofTable =
+    table && warningLines(data.warnings_brief.filter((it) => !warnings.includes(it)).map((it) => `${capital(it)}.`));
   return html`${failure}${table}${ofTable}`;
 }
 

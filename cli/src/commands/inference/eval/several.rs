@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
 use fleetune_proto::routes::messages::CompareRequest;
-use fleetune_scheduler::compare::study::{Baseline, Configuration, Study, TestSet};
+use fleetune_scheduler::compare::study::{Baseline, Configuration, Study, TestSet, with_marks};
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::sweep_view::final_result;
 use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
@@ -286,6 +286,7 @@ struct JobScores {
     phase: &'static str,
     rows: Option<u64>,
     scores: BTreeMap<String, f64>,
+    mark: Option<String>,
 }
 
 impl JobScores {
@@ -300,6 +301,7 @@ impl JobScores {
             phase: evaluation.phase.as_str(),
             rows: summary.map(|it| it.rows),
             scores: summary.map(|it| it.results.clone()).unwrap_or_default(),
+            mark: evaluation.score_mark.clone(),
         }
     }
 }
@@ -334,8 +336,9 @@ impl ScoreTable {
                 None => groups.push((values, vec![row])),
             }
         }
-        let configurations = groups.into_iter().map(|(values, rows)| {
-            Configuration::of(values, rows.iter().map(|row| (row.job, &row.scores)))
+        let configurations = groups.into_iter().map(|(values, rows)| Configuration {
+            marks: rows.iter().filter_map(|row| row.mark.clone()).collect(),
+            ..Configuration::of(values, rows.iter().map(|row| (row.job, &row.scores)))
         });
         let columns = metrics.iter().map(|name| (*name).clone()).collect();
         Study::new(columns, configurations.collect(), self.baselines.clone())
@@ -367,7 +370,8 @@ impl Show for ScoreTable {
                 cells
                     .push(ToolUse::of(&row.scores).map_or_else(|| "–".into(), |it| it.to_string()));
             }
-            cells.push(format!("job {} {}", row.evaluation, row.phase));
+            let evaluation = format!("job {} {}", row.evaluation, row.phase);
+            cells.push(with_marks(&evaluation, &row.mark.iter().cloned().collect()));
             table.row_of(cells.into_iter().map(Into::into).collect());
         }
         let mut study = self.study(&metrics);
@@ -430,6 +434,7 @@ mod tests {
             phase: if loss.is_some() { "succeeded" } else { "failed" },
             rows: None,
             scores: loss.into_iter().map(|loss| ("loss".to_owned(), loss)).collect(),
+            mark: None,
         };
         let rows = vec![
             row(1, "8", Some(1.0)),
