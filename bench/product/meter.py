@@ -20,7 +20,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent / "peers"))
 import process
 from local_fleet import Fleet
 
-IDLE_SECONDS = 10
+IDLE_SECONDS = 20
 FIRST_STEP_SECONDS_MAX = 300
 
 

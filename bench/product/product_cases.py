@@ -52,8 +52,6 @@ LOCAL = [
         estimate labels.yaml
         doctor
     """),
-    TEMPLATE,
-    FINISHED,
     *of(LABELS, """
         train labels.yaml --preview 2
         submit labels.yaml --dry-run
@@ -258,6 +256,6 @@ def without_row() -> list[str]:
     reference = (Path(__file__).resolve().parents[2] / "docs/reference/cli.md").read_text()
     usages = re.findall(r"^#+ fleetune (.+)\n(?s:.*?)^```text\n(.*)", reference, re.MULTILINE)
     commands = [name for name, usage in usages if not usage.endswith("COMMAND>") and name != "adapters"]
-    lines = ["up", SERVE, *WAITING, TOP, *(it.line for it in [INIT, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, RETRY, *REMOVAL])]
+    lines = ["up", SERVE, *WAITING, TOP, *(it.line for it in [INIT, TEMPLATE, FINISHED, *LOCAL, *TRAINING, *STOPS, *BOOKINGS, REMOVE_AGENT, *QUEUED, RETRY, *REMOVAL])]
     measured = {max((it for it in commands if f"{line} ".startswith(f"{it} ")), key=len, default="") for line in lines}
     return [it for it in commands if it not in measured and not any(it in names for names in LEFT_OUT.values())]
