@@ -81,7 +81,7 @@ pub(super) async fn require_changeable(
     Ok(())
 }
 
-/// Replicates the `command` that adds trials, if these would begin and find their files.
+/// Replicates the `command` that adds trials, if the new trials would begin and find their files.
 async fn extend(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,

@@ -168,6 +168,19 @@ fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
 
 #[test]
 #[ignore = "slow"]
+fn simultaneous_extensions_all_add_their_values() {
+    let sandbox = &fleet(&json!({"r": [2, 4]}));
+    text(sandbox, "sweep recipe.yaml --name grid", 0);
+    std::thread::scope(|scope| {
+        for rank in [6, 8, 10] {
+            scope.spawn(move || text(sandbox, &format!("sweep extend grid --set r={rank}"), 0));
+        }
+    });
+    assert_eq!(sandbox.json(&["sweep", "show", "grid"]).unwrap()["trials_max"], 5);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_grid_gains_values_and_a_clone_notes_changed_data() {
     let sandbox = &fleet(&json!({"r": [2, 4]}));
     text(sandbox, "sweep recipe.yaml --name grid --priority -3 --wait", 0);

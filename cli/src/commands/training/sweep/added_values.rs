@@ -1,6 +1,5 @@
 //! `fleetune sweep extend NAME --set …`: the stored recipe of a sweep with more values.
 
-use fleetune_proto::client::sweep_control::sweep_spec;
 use fleetune_scheduler::sweep::trials::expand;
 use fleetune_shared::SweepSpec;
 use fleetune_shared::recipe::keys::Key;
@@ -17,14 +16,14 @@ use crate::context::Context;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{Changes, ValuesByKey};
 
-/// Returns the stored sweep `name` with the values that `changes` add, and the uploads of those values.
+/// Returns the `stored` sweep `name` with the values that `changes` add, and the uploads of those values.
 pub(super) async fn with_added_values(
     context: &Context,
     name: &str,
+    stored: &SweepSpec,
     changes: Changes,
 ) -> Result<(Submitter, SweepSpec), Failure> {
     let client = context.client()?;
-    let stored = sweep_spec(&client, name).await?;
     let earlier = stored.recipe.clone();
     let (mut values, others) = changes.split_searched(&earlier, &context.output)?;
     Box::pin(name_values_by_jobs(&client, name, &mut values)).await?;
@@ -33,7 +32,7 @@ pub(super) async fn with_added_values(
     let recipe = wider_recipe(name, earlier, (values, others), &context.output)?;
     let mut submitter = Submitter::new(&TrainingArgs::default().send, &context.output);
     submitter.leave_check_to_coordinator();
-    let spec = Box::pin(with_inputs(context, &mut submitter, name, &stored, recipe)).await?;
+    let spec = Box::pin(with_inputs(context, &mut submitter, name, stored, recipe)).await?;
     Ok((submitter, spec))
 }
 

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
+use fleetune_proto::client::sweep_control::sweep_spec;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::Trial;
 use fleetune_scheduler::sweep::trials::expand;
@@ -321,7 +322,8 @@ async fn checked(
     Ok((submitter, spec))
 }
 
-/// Lets the sweep `name` train the combinations that `set` or its changed `recipe` adds.
+/// Lets the sweep `name` train the combinations that `set` or its changed `recipe` adds. If another
+/// command has added values meanwhile, the values of `set` are added to that wider grid.
 async fn add_values(
     context: &Context,
     name: &str,
@@ -329,25 +331,41 @@ async fn add_values(
     set: &SetArgs,
 ) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
-    let mut names_alias = false;
-    let (submitter, spec) = match recipe {
-        Some(recipe) => {
-            let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
-            let found = Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?;
-            names_alias = disk.names_moving_version();
-            found
+    let grid_of =
+        |spec: &SweepSpec| spec.recipe.sweep.clone().map(|it| (it.parameters, it.max_trials));
+    loop {
+        let mut names_alias = false;
+        let (before, (submitter, spec)) = match recipe {
+            Some(recipe) => {
+                let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
+                let found = Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?;
+                names_alias = disk.names_moving_version();
+                (None, found)
+            }
+            None => {
+                let (changes, stored) = (set.changes()?, sweep_spec(&client, name).await?);
+                let wider = added_values::with_added_values(context, name, &stored, changes);
+                (Some(grid_of(&stored)), Box::pin(wider).await?)
+            }
+        };
+        let sent = grid_of(&spec);
+        let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
+        let Err(failure) = control::adjust(&sender, name, adjustment, output).await else { break };
+        // The stored grid is the sent one if only the reply was lost.
+        if let Some(before) = before
+            && let Ok(stored) = sweep_spec(&client, name).await
+            && ![before, sent].contains(&grid_of(&stored))
+        {
+            continue;
         }
-        None => Box::pin(added_values::with_added_values(context, name, set.changes()?)).await?,
-    };
-    let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
-    let advised = |failure: Failure| match names_alias {
-        true => failure.hint(
-            "if an alias has moved since the sweep began, leave out the file and add the values \
-             with --set, or give the version's number in the file",
-        ),
-        false => failure,
-    };
-    control::adjust(&sender, name, adjustment, output).await.map_err(advised)?;
+        return Err(match names_alias {
+            true => failure.hint(
+                "if an alias has moved since the sweep began, leave out the file and add the values \
+                 with --set, or give the version's number in the file",
+            ),
+            false => failure,
+        });
+    }
     if let Some(sweep) = paused(&client, name).await? {
         output.note(&pause_note(&sweep, "stays"));
     }
