@@ -78,4 +78,6 @@ pub(crate) use fleetune_loopback::own_user;
 pub(crate) use version::{
     Version, find_version, reference_unless_job, version_of_base, version_unless_job,
 };
-pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, rename_awaited, timed_out, wait};
+pub(crate) use wait::{
+    Awaited, POLL_INTERVAL, Pauses, interrupted, rename_awaited, timed_out, wait,
+};

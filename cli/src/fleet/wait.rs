@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use fleetune_proto::Client;
 use fleetune_proto::client::retry::extend_retries;
 use fleetune_proto::client::retry_period::RetryPeriod;
@@ -16,6 +17,20 @@ use crate::Failure;
 
 /// Time between the requests of a wait that has no stream.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pauses between the requests of a wait that may end at once. They double up to [`POLL_INTERVAL`].
+pub(crate) struct Pauses(ExponentialBackoff);
+
+impl Pauses {
+    pub(crate) fn new() -> Self {
+        let doubling = ExponentialBuilder::new().with_min_delay(Duration::from_millis(20));
+        Self(doubling.with_max_delay(POLL_INTERVAL).without_max_times().build())
+    }
+
+    pub(crate) async fn sleep(&mut self) {
+        tokio::time::sleep(self.0.next().unwrap_or(POLL_INTERVAL)).await;
+    }
+}
 
 thread_local! {
     /// Texts of the wait that runs now. A command's own future never leaves its thread.

@@ -2,9 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_hub::model::download_model;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
 use fleetune_model::encoder::Encoder;
@@ -16,20 +14,13 @@ use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, ModelSpec};
 use super::folders::cache_folder;
 use crate::Failure;
 use crate::context::Context;
+use crate::fleet::Pauses;
 use crate::hub::with_hub;
 use crate::output::{Output, Progress, sanitize_line};
 
 /// Name of a version's own file of prompts, in a cached copy that has the private one of its job in that place.
 /// Jobs get this one, because their readers may not be those of the version's job.
 pub(super) const PUBLIC_PROMPTS_FILE: &str = "trained_prompts.public";
-
-/// Longest pause between two questions about a download of the coordinator.
-const POLL_MAX: Duration = Duration::from_millis(500);
-/// Pauses between those questions, which double.
-const POLLS: ExponentialBuilder = ExponentialBuilder::new()
-    .with_min_delay(Duration::from_millis(20))
-    .with_max_delay(POLL_MAX)
-    .without_max_times();
 
 /// A model on this machine, and its weights if they are elsewhere.
 #[derive(Clone, Debug, Default)]
@@ -184,14 +175,14 @@ pub(super) async fn deliver(
     output: &Output,
 ) -> Result<Delivered, Failure> {
     let title = sanitize_line(&format!("the coordinator downloads {}", file.name));
-    let (mut progress, mut pauses) = (None, POLLS.build());
+    let (mut progress, mut pauses) = (None, Pauses::new());
     let state = loop {
         match client.fetch_from_hub(request(file)).await {
             Ok(HubFileState::Coming { bytes_done }) => {
                 progress
                     .get_or_insert_with(|| Progress::bytes(output, &title))
                     .at(bytes_done, file.bytes, "");
-                tokio::time::sleep(pauses.next().unwrap_or(POLL_MAX)).await;
+                pauses.sleep().await;
             }
             state => break state,
         }

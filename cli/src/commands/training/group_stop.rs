@@ -7,7 +7,7 @@ use fleetune_shared::view_query::{GroupKind, Importances};
 
 use super::stored_sweep::stored;
 use crate::Failure;
-use crate::fleet::{Awaited, POLL_INTERVAL, rename_awaited, wait};
+use crate::fleet::{Awaited, Pauses, rename_awaited, wait};
 use crate::output::{Output, sanitize_line};
 
 /// Stops a sweep or a pipeline, and waits until it has ended.
@@ -47,9 +47,10 @@ async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> R
 }
 
 async fn poll_until_ended(client: &Client, kind: GroupKind, name: &str) -> Result<(), Failure> {
+    let mut pauses = Pauses::new();
     while let Some(typed) = name_if_open(client, kind, name).await? {
         rename_awaited(Awaited::Stop { noun: kind.as_str(), name: &typed });
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pauses.sleep().await;
     }
     Ok(())
 }
