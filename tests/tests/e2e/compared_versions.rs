@@ -72,6 +72,10 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
     assert_eq!(lab.json("compare model:m@2 model:m@1 --sort name")["models"], before["models"]);
     lab.run("compare model:m --metric exact_match@rows.jsonl", 0, "not tested for significance");
     lab.run("compare model:m --csv", 0, "reference,aliases,from,");
-    lab.run("compare model:m --markdown", 0, "| model:m@2 | ");
+    lab.run(
+        "compare model:m --markdown",
+        0,
+        "| model:m@2 (other.jsonl: the token limit spoils 1 of 1",
+    );
     lab.run("compare model:m@3", 1, "has no version 3");
 }

@@ -46,12 +46,12 @@ pub(super) fn column_of(score: &str, data: &str) -> String {
     format!("{score}@{data}")
 }
 
-/// Returns the name of the rows in a name such as `acc@quiz.jsonl`; it is empty for a validation score.
+/// Returns the test set in a name such as `acc@quiz.jsonl`; it is empty for a validation score.
 pub(super) fn data_in(column: &str) -> &str {
     column.split_once('@').map_or("", |it| it.1)
 }
 
-/// Returns whether all columns are of the same rows.
+/// Returns whether all columns are of the same test set.
 pub(super) fn is_one_set(columns: &[String]) -> bool {
     columns.iter().all(|column| data_in(column) == data_in(&columns[0]))
 }

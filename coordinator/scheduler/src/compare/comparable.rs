@@ -127,8 +127,8 @@ impl Unlike {
     }
 }
 
-/// Returns a warning for each mark that scores have on one set of rows, such as `measured on trained rows`.
-/// `subject` names a row in a warning.
+/// Returns a warning for each mark that scores have on one test set, such as `measured on trained rows`.
+/// `subject` names a row of the table in a warning.
 pub(super) fn mark_warnings<S: Subject>(
     rows: &[Row],
     subject: impl Fn(&Row) -> Option<S>,

@@ -21,7 +21,7 @@ use super::seeds::spread;
 
 /// Number of configurations against which the best is tested.
 const TESTED_MAX: usize = 7;
-/// Most marks that follow a name. Marks count rows, so each seed can have its own.
+/// Most marks that follow a name. A mark includes a number of rows, so seeds can have different marks.
 const MARKS_MAX: usize = 3;
 
 /// Rows on which evaluation jobs have measured the compared jobs under the same options.

@@ -294,6 +294,7 @@ fn a_result_gets_the_scores_of_the_command_line_on_a_new_and_on_a_stored_file() 
     lab.run("eval models-m --data test.jsonl", 0, "hides its training rows");
 
     lab.run("compare 1", 0, "job 1 on `learned.jsonl`: measured on trained rows");
+    lab.run("answers 6", 0, "): measured on trained rows");
     for format in ["markdown", "latex"] {
         lab.run(&format!("compare 1 --{format} table.{format}"), 0, "");
         let written = fs::read_to_string(lab.0.folder().join(format!("table.{format}"))).unwrap();

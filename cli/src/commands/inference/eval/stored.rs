@@ -133,6 +133,9 @@ impl Source {
             Some(model) => format!("job:{model} (evaluation {})", weights.job.id),
             None => weights.reference(),
         };
+        if let Some(mark) = own.evaluation.as_ref().and_then(|it| it.score_mark.as_ref()) {
+            context.output.warn(&sanitize_line(&format!("{name}: {mark}")));
+        }
         let directions = if own.has_scorers() {
             directions_of(&client, weights.job.id).await?
         } else {
