@@ -4,6 +4,7 @@ use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::known_metrics::KnownMetric;
 use fleetune_shared::tool_use::is_tool_metric;
 
+use super::column_names::score_in;
 use super::report::{Comparison, MetricSource};
 use super::run::WholeRun;
 
@@ -39,26 +40,6 @@ pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String>
 fn is_score(column: &str) -> bool {
     let describes_run = KnownMetric::named(score_in(column)).is_some_and(|it| it.goal.is_none());
     !describes_run && !is_tool_metric(column)
-}
-
-/// Returns the name of the column with a `score` on the rows with the name `data`.
-pub(super) fn column_of(score: &str, data: &str) -> String {
-    format!("{score}@{data}")
-}
-
-/// Returns the test set in a name such as `acc@quiz.jsonl`; it is empty for a validation score.
-pub(super) fn data_in(column: &str) -> &str {
-    column.split_once('@').map_or("", |it| it.1)
-}
-
-/// Returns whether all columns are of the same test set.
-pub(super) fn is_one_set(columns: &[String]) -> bool {
-    columns.iter().all(|column| data_in(column) == data_in(&columns[0]))
-}
-
-/// Returns the score in a name such as `acc@quiz.jsonl`.
-pub(super) fn score_in(column: &str) -> &str {
-    column.split_once('@').map_or(column, |it| it.0)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::view::JobView;
 
-use super::columns::data_in;
+use super::column_names::data_in;
 use super::report::{Contestant, Row};
 
 /// Name of the condition of a loss per token.

@@ -10,7 +10,7 @@ use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 
-use super::columns::column_of;
+use super::column_names::column_of;
 use super::comparable::{EvaluationJob, unlike_evaluations};
 use super::files::tagged;
 use super::replaced::replaced_warning;

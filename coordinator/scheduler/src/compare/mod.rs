@@ -9,6 +9,7 @@
 //! A registered version is a row too. It has scores but no job, so `scored` measures it.
 
 pub mod baselines;
+mod column_names;
 pub mod columns;
 pub mod comparable;
 pub mod contest;

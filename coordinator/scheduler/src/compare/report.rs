@@ -10,7 +10,7 @@ use fleetune_shared::{Annotation, Device, JobId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::columns::{data_in, is_one_set};
+use super::column_names::{data_in, is_one_set};
 
 /// Table of training jobs and registered versions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

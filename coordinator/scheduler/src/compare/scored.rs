@@ -11,7 +11,7 @@ use fleetune_shared::recipe::{SweepGoal, eval_metric_name};
 use fleetune_shared::registry::{ModelName, ModelView, TestScores, VersionId, VersionLine};
 use serde_json::json;
 
-use super::columns::{column_of, score_in};
+use super::column_names::{column_of, score_in};
 use super::comparable::{Score, Unlike, mark_warnings, unlike_scores};
 use super::contest::{CONTENDERS_MAX, is_of_answers};
 use super::metrics::{distinct_names, no_ranking_warning, usual_goal};

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
-use super::columns::is_one_set;
+use super::column_names::is_one_set;
 use super::csv::csv_table;
 use super::report::{Comparison, Spread};
 use super::study::Study;

@@ -12,7 +12,7 @@ use fleetune_shared::trial_label::{SEED, trial_labels};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::columns::{data_in, score_in};
+use super::column_names::{data_in, score_in};
 use super::comparable::name_jobs;
 use super::metrics::cost;
 use super::order::by_value;
