@@ -43,7 +43,8 @@ async function testLists(tools) {
   ]) {
     await visit(`/jobs?sort=eval_loss${scores}`, "#list .job");
     const cells = await page.$$eval(`[data-label="${label}"]`, (all) => all.map((it) => it.textContent));
-    const values = cells.filter(Boolean).map(Number.parseFloat);
+    const numbers = await page.$$eval(`[data-label="${label}"]`, (all) => all.map((it) => it.firstChild?.textContent));
+    const values = numbers.filter(Boolean).map(Number);
     const isSorted = values.every((value, row) => cells[row] && (row === 0 || values[row - 1] <= value));
     check(`${label} is sorted apart from the other losses`, values.length > 1 && isSorted, cells.join());
     if (scores) check("a listed test score has its mark", cells.join().includes("measured on trained rows"));
